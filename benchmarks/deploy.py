@@ -39,11 +39,11 @@ class Deploy:
     def settle(self, nodes: Collection[str], since_s: float) -> None:
         """Wait until *nodes* share the resources evenly."""
         # Otherwise rebalancing would wait for `even_after`.
-        answer = self._cluster[self._cluster.running()[0]].cli("balance")
-        if answer.exit_code or not self._witness.wait_settled(
+        response = self._cluster[self._cluster.running()[0]].cli("balance")
+        if response.exit_code or not self._witness.wait_settled(
             self._resources, nodes, since_s, timeout_s=PATIENCE_S
         ) < float("inf"):
-            raise SystemExit(f"not even after {PATIENCE_S:.0f} s: {answer.stderr}\n{self._cluster.log_tails()}")
+            raise SystemExit(f"not even after {PATIENCE_S:.0f} s: {response.stderr}\n{self._cluster.log_tails()}")
 
     def stop(self, name: str) -> float:
         """Stop *name* with SIGTERM; return when that was, once the process has ended."""
@@ -99,9 +99,9 @@ def surge(nodes: int, resources: int) -> Counter[str]:
             cluster.start(name)
         cluster.wait_ready(*voters, *old, timeout_s=PATIENCE_S)
         for name in voters:
-            answer = cluster[voters[0]].cli("drain", name)
-            if answer.exit_code:
-                raise SystemExit(f"{name} cannot be drained: {answer.stderr}")
+            response = cluster[voters[0]].cli("drain", name)
+            if response.exit_code:
+                raise SystemExit(f"{name} cannot be drained: {response.stderr}")
         deploy.settle(old, started_s)
         began_s = 0.0
         for before, after in zip(old, new, strict=True):

@@ -34,10 +34,10 @@ from pydrm.agent.supervisor import Supervisor
 from pydrm.core.commands.request import Request
 from pydrm.core.commands.resources import AddResources, RemoveResources
 from pydrm.core.machine import Outcome, apply
-from pydrm.core.state.answers import Done
 from pydrm.core.state.records.assignments import AssignmentKey
 from pydrm.core.state.records.definitions import Definition
 from pydrm.core.state.records.nodes import Role
+from pydrm.core.state.responses import Done
 from pydrm.core.state.state import State
 from pydrm.engine import Engine, EngineConfig, Mailbox, applier, definition_of
 from pydrm.errors import DrmError, Unavailable
@@ -243,9 +243,9 @@ class ManagerNode(Client):
     async def add_one(self, id: str) -> tuple[float, float]:
         """Add a resource; return when the request was made, and when it was acknowledged."""
         resource = Resource(id, kind="instant")
-        asked_s = time.monotonic()
+        retry_after_s = time.monotonic()
         await self.add([resource])
-        return asked_s, time.monotonic()
+        return retry_after_s, time.monotonic()
 
     def open(self, hold: Hold) -> None:
         self.opened[hold.resource.id] = time.monotonic()

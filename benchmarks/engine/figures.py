@@ -170,7 +170,7 @@ def restart(testbed: Testbed) -> None:
             victim.kill()
             started_s = victim.start()
             ready_s.append(victim.answer(timeout_s=600) - started_s)
-            watch.note(victim.ask("watched"))
+            watch.record(victim.ask("watched"))
             resident_mb.append(victim.resident_bytes() / 1e6)
         # The aims are for a million.
         testbed.show("ready again: s", ready_s, "<= 15" if count >= 1_000_000 else "", watch)
@@ -240,6 +240,6 @@ def adds(cluster: Cluster, node: Node) -> tuple[list[float], list[float]]:
         asked[id] = node.ask("add", id=id)
         time.sleep(0.03)  # until the holder has reported
     opened = {id: at_s for seen in cluster.ask_all("opened") for id, at_s in seen.items()}
-    acknowledged_ms = [(acked_s - asked_s) * 1000 for asked_s, acked_s in asked.values()]
-    open_ms = [(max(acked_s, opened[id]) - asked_s) * 1000 for id, (asked_s, acked_s) in asked.items()]
+    acknowledged_ms = [(acked_s - retry_after_s) * 1000 for retry_after_s, acked_s in asked.values()]
+    open_ms = [(max(acked_s, opened[id]) - retry_after_s) * 1000 for id, (retry_after_s, acked_s) in asked.items()]
     return acknowledged_ms, open_ms

@@ -36,9 +36,9 @@ class Watch:
             node.ask("watch")
         yield
         for node in nodes:
-            self.note(node.ask("watched"))
+            self.record(node.ask("watched"))
 
-    def note(self, seen: Mapping[str, float]) -> None:
+    def record(self, seen: Mapping[str, float]) -> None:
         self.stall_ms = max(self.stall_ms, seen["stall_ms"])
         self.collection_ms = max(self.collection_ms, seen["collection_ms"])
         self.repeats += int(seen["repeats"])

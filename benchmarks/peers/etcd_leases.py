@@ -39,7 +39,7 @@ class EtcdLeases:
         await self._begin_lease()
         known = await self._client.get_prefix(b"peers/")
         for pair in known:
-            self._note(pair.key, there=True)
+            self._record(pair.key, there=True)
         events = await self._client.watch_prefix(b"peers/", start_revision=known.header.revision + 1)
         self._tasks = [spawn(self._watch(events)), spawn(self._renew())]
 
@@ -116,9 +116,9 @@ class EtcdLeases:
 
     async def _watch(self, events: aetcd.Watch) -> None:
         async for event in events:
-            self._note(event.kv.key, there=event.kind == aetcd.EventKind.PUT)
+            self._record(event.kv.key, there=event.kind == aetcd.EventKind.PUT)
 
-    def _note(self, key: bytes, *, there: bool) -> None:
+    def _record(self, key: bytes, *, there: bool) -> None:
         if key.startswith(NODES):
             name = {key.removeprefix(NODES).decode()}
             self.nodes = self.nodes | name if there else self.nodes - name

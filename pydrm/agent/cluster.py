@@ -7,7 +7,7 @@ from typing import Protocol
 
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.core.commands.request import Command
-from pydrm.core.state.answers import Answer, Done, Reason, Refused
+from pydrm.core.state.responses import CommandResponse, Done, Reason, Rejected
 from pydrm.core.state.state import State
 from pydrm.errors import ClusterRefused, DrmError, Outdated, Superseded, Unavailable
 from pydrm.system.clock import Clock
@@ -15,11 +15,11 @@ from pydrm.system.log import event, get_logger
 
 logger = get_logger("pydrm.agent.cluster")
 
-ANSWER_TIMEOUT_S = 5.0
+RESPONSE_TIMEOUT_S = 5.0
 
 
 class Proposer(Protocol):
-    async def propose(self, command: Command, *, timeout: float) -> Answer:
+    async def propose(self, command: Command, *, timeout: float) -> CommandResponse:
         """
         Append *command* to the Raft log, and return the result once this node has applied it.
 
@@ -36,7 +36,7 @@ class Cluster(Proposer, Protocol):
     def state(self) -> State: ...
 
 
-async def ask(proposer: Proposer, command: Command) -> Answer:
+async def propose_once(proposer: Proposer, command: Command) -> CommandResponse:
     """
     Propose *command* once and return the response. A command that can't be proposed counts as rejected.
 
@@ -45,7 +45,7 @@ async def ask(proposer: Proposer, command: Command) -> Answer:
         DrmError: This node is stopping and can't propose any more commands.
     """
     try:
-        return await proposer.propose(command, timeout=ANSWER_TIMEOUT_S)
+        return await proposer.propose(command, timeout=RESPONSE_TIMEOUT_S)
     except (Superseded, Outdated):
         raise
     except ClusterRefused as error:
@@ -55,7 +55,7 @@ async def ask(proposer: Proposer, command: Command) -> Answer:
             error,
             extra=event("request.impossible"),
         )
-        return Refused(Reason.INVALID, str(error))
+        return Rejected(Reason.INVALID, str(error))
 
 
 class Retrier:
@@ -66,7 +66,7 @@ class Retrier:
         self._clock = clock
         self._backoff = backoff
 
-    async def propose(self, make: Callable[[], Command | None]) -> Answer | None:
+    async def propose(self, make: Callable[[], Command | None]) -> CommandResponse | None:
         """
         Propose the command built by *make* and return the response.
 
@@ -78,7 +78,7 @@ class Retrier:
         while (command := make()) is not None:
             name = type(command).__name__
             try:
-                answer = await ask(self._proposer, command)
+                response = await propose_once(self._proposer, command)
             except Unavailable as error:
                 # If the node was stopped, this task is cancelled soon.
                 if not error.stopped:
@@ -98,9 +98,9 @@ class Retrier:
                     extra=event("request.unanswered"),
                 )
                 raise
-            if isinstance(answer, Done):
+            if isinstance(response, Done):
                 self._backoff.reset()
-            return answer
+            return response
         return None
 
     async def back_off(self) -> None:

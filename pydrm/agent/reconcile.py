@@ -19,8 +19,8 @@ or late events are therefore harmless, and it is always safe to reconcile again.
     OPEN         open         -        -          -
     KEEP         -            -        -          -
     RELEASE      release      close    -          release
-    CUT          release      cut      cut        release
-    no claim     -            cut      cut        forget
+    FORCE_CLOSE  release      force    force      release
+    no claim     -            force    force      forget
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Desired(enum.Enum):
     OPEN = "open"
     KEEP = "keep"  # keep an existing handle, but don't open a new one
     RELEASE = "release"
-    CUT = "cut"  # taken by force: another node may have the resource open already
+    FORCE_CLOSE = "force-close"  # taken by force: another node may have the resource open already
 
 
 class HandleStage(enum.Enum):
@@ -55,7 +55,7 @@ class HandleStage(enum.Enum):
 class ActionType(enum.Enum):
     OPEN = "open"
     CLOSE = "close"
-    CUT = "cut"  # force-close
+    FORCE_CLOSE = "force-close"
     RELEASE = "release"  # propose the release: there is no handle
     FORGET = "forget"  # the cluster has applied the release
 
@@ -78,7 +78,7 @@ def desired(assignment: Assignment | None, record: Record | None, me: Incarnatio
 
 def _desired(assignment: Assignment, claim: Holder, record: Record) -> Desired:
     if claim in assignment.excluded:
-        return Desired.CUT
+        return Desired.FORCE_CLOSE
     phase = assignment.phase
     if phase is Phase.REMOVING or (phase is Phase.RELEASING and claim is assignment.holder):
         return Desired.RELEASE
@@ -107,11 +107,11 @@ _TABLE: dict[tuple[Desired | None, HandleStage | None], ActionType | None] = {
     (Desired.RELEASE, HandleStage.LIVE): ActionType.CLOSE,
     (Desired.RELEASE, HandleStage.CLOSING): None,
     (Desired.RELEASE, HandleStage.GONE): ActionType.RELEASE,
-    (Desired.CUT, None): ActionType.RELEASE,
-    (Desired.CUT, HandleStage.LIVE): ActionType.CUT,
-    (Desired.CUT, HandleStage.CLOSING): ActionType.CUT,
-    (Desired.CUT, HandleStage.GONE): ActionType.RELEASE,
-    (None, HandleStage.LIVE): ActionType.CUT,
-    (None, HandleStage.CLOSING): ActionType.CUT,
+    (Desired.FORCE_CLOSE, None): ActionType.RELEASE,
+    (Desired.FORCE_CLOSE, HandleStage.LIVE): ActionType.FORCE_CLOSE,
+    (Desired.FORCE_CLOSE, HandleStage.CLOSING): ActionType.FORCE_CLOSE,
+    (Desired.FORCE_CLOSE, HandleStage.GONE): ActionType.RELEASE,
+    (None, HandleStage.LIVE): ActionType.FORCE_CLOSE,
+    (None, HandleStage.CLOSING): ActionType.FORCE_CLOSE,
     (None, HandleStage.GONE): ActionType.FORGET,
 }

@@ -48,9 +48,9 @@ class Applied:
         """Return the ids of resources that were last added from a node's configuration."""
         try:
             ids: list[str] = self._nodes.get("/v1/applied/configured")["ids"]
-        except ClusterRefused as refused:
+        except ClusterRefused as rejected:
             # A node of version 0.1.0 has no such route, and its cluster does not record them.
-            if refused.reason != "not-found":
+            if rejected.reason != "not-found":
                 raise
             return []
         return ids
@@ -119,8 +119,8 @@ class Budgets:
         """Post *group* to *path*; return False if there was nothing to change."""
         try:
             self._nodes.post(path, {"group": group}, timeout, is_done_if="not-found")
-        except ClusterRefused as refused:
-            if refused.reason != "not-found":
+        except ClusterRefused as rejected:
+            if rejected.reason != "not-found":
                 raise
             return False
         return True

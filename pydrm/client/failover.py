@@ -116,8 +116,8 @@ class Nodes:
                 # The grace period is not taken from the next node's share.
                 used_s = min(time.monotonic() - began_s, left_s / 2 if request.may_repeat else left_s)
                 left_s = max(left_s - used_s, _TIMEOUT_MIN_S)
-            except ClusterRefused as refused:
-                if is_retry and refused.reason == request.is_done_if:
+            except ClusterRefused as rejected:
+                if is_retry and rejected.reason == request.is_done_if:
                     return NodeResponse({}, is_retry)
                 raise
             else:

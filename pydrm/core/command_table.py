@@ -68,8 +68,8 @@ from pydrm.core.decide.settings import (
 )
 from pydrm.core.decide.suspension import decide_end_quarantine, decide_give_up, decide_pause, decide_resume
 from pydrm.core.protocol_history import Since
-from pydrm.core.state.answers import Reason, Refused
 from pydrm.core.state.records.settings import Settings
+from pydrm.core.state.responses import Reason, Rejected
 from pydrm.core.state.state import State
 
 
@@ -159,7 +159,7 @@ def supports(settings: Settings | None, command: type[Command]) -> bool:
     return COMMANDS[command].protocol <= (settings.protocol if settings is not None else Since.FIRST_RELEASE)
 
 
-def rejection_reason(settings: Settings | None, command: type[Command]) -> Refused | None:
+def rejection_reason(settings: Settings | None, command: type[Command]) -> Rejected | None:
     """Return the rejection of a command that is newer than the active protocol, or None if it is allowed."""
     if supports(settings, command):
         return None
@@ -167,4 +167,4 @@ def rejection_reason(settings: Settings | None, command: type[Command]) -> Refus
         f"{command.__name__} needs protocol {COMMANDS[command].protocol}, which comes into force a day after all nodes "
         "can apply it; to have it now: pydrm upgrade finish"
     )
-    return Refused(Reason.UNSUPPORTED, detail)
+    return Rejected(Reason.UNSUPPORTED, detail)

@@ -45,16 +45,16 @@ from pydrm.core.commands.resources import (
     ResumeResources,
     SetCheckpoint,
 )
-from pydrm.core.decide.decision import Decision, refused
+from pydrm.core.decide.decision import Decision, rejected
 from pydrm.core.decide.event_store import clear
 from pydrm.core.decide.kept_checkpoints import expire_kept, trim_kept
 from pydrm.core.decide.placement import placement
 from pydrm.core.decide.placement.rebalance_delay import forget_cleared
 from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
-from pydrm.core.state.answers import Answer, Reason, Refused
-from pydrm.core.state.changes import Answered, Change, FloorRaised
+from pydrm.core.state.changes import Change, FloorRaised, ResponseRecorded
 from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
+from pydrm.core.state.responses import CommandResponse, Reason, Rejected
 from pydrm.core.state.state import State, evolve
 
 
@@ -67,14 +67,14 @@ class Outcome(msgspec.Struct, frozen=True):
         bug: The exception that the decider or a stage raised, if any. It is not replicated, so the caller must log it.
     """
 
-    answer: Answer
+    response: CommandResponse
     changes: tuple[Change, ...]
     bug: Exception | None = None
 
 
 def apply(state: State, request: Request) -> Outcome:
     """Apply one request of the log. Never raises."""
-    repeated = _already_answered(state, request.id)
+    repeated = _cached_response(state, request.id)
     if repeated is not None:
         return Outcome(repeated, ())
     decision = decide(state, request.command)
@@ -93,7 +93,7 @@ def apply(state: State, request: Request) -> Outcome:
             changes += placed
             for change in placed:
                 evolve(state, change)
-    for change in _remember(state, request.id, decision.answer):
+    for change in _remember(state, request.id, decision.response):
         changes.append(change)
         evolve(state, change)
     if state.history.has_news:
@@ -105,14 +105,14 @@ def apply(state: State, request: Request) -> Outcome:
             errors=_errors(request),
             explains_reopening=protocol_active(state.settings, Since.REOPEN_REASONS),
         )
-    return Outcome(decision.answer, tuple(changes), bug)
+    return Outcome(decision.response, tuple(changes), bug)
 
 
 def decide(state: State, command: Command) -> Decision:
     """Run the decider of *command* without modifying *state*. Never raises."""
     row = COMMANDS.get(type(command))
     if row is None:
-        return refused(Reason.INVALID, f"unknown command {type(command).__name__}")
+        return rejected(Reason.INVALID, f"unknown command {type(command).__name__}")
     early = rejection_reason(state.settings, type(command))
     if early is not None:
         return Decision(early)
@@ -120,7 +120,7 @@ def decide(state: State, command: Command) -> Decision:
         return row.decider(state, command)
     except Exception as error:  # noqa: BLE001 (rule 2: a bug becomes a rejection here)
         # A fixed message: responses are replicated, and exception messages differ between Python versions.
-        return Decision(Refused(Reason.BUG, "a bug in pydrm; please report it"), bug=error)
+        return Decision(Rejected(Reason.BUG, "a bug in pydrm; please report it"), bug=error)
 
 
 def _responsible_node(request: Request) -> str:
@@ -177,22 +177,22 @@ def _moves(command: Command) -> Moves:
     return row.moves if row is not None else Moves.FEW
 
 
-def _already_answered(state: State, request: RequestId | None) -> Answer | None:
+def _cached_response(state: State, request: RequestId | None) -> CommandResponse | None:
     if request is None:
         return None
     client = (request.node, request.incarnation)
     if not state.is_current(client):
-        return Refused(Reason.EXPIRED, f"{request.node}'s incarnation {request.incarnation} has ended")
+        return Rejected(Reason.EXPIRED, f"{request.node}'s incarnation {request.incarnation} has ended")
     if request.sequence < state.sessions.floor(client):
-        return Refused(Reason.FORGOTTEN, "the client had given this request up")
-    return state.sessions.answer(client, request.sequence)
+        return Rejected(Reason.FORGOTTEN, "the client had given this request up")
+    return state.sessions.response_to(client, request.sequence)
 
 
-def _remember(state: State, request: RequestId | None, answer: Answer) -> list[Change]:
+def _remember(state: State, request: RequestId | None, response: CommandResponse) -> list[Change]:
     # A Resign or an Expire may have ended the client itself.
     if request is None or not state.is_current((request.node, request.incarnation)):
         return []
-    changes: list[Change] = [Answered(request.node, request.incarnation, request.sequence, answer)]
+    changes: list[Change] = [ResponseRecorded(request.node, request.incarnation, request.sequence, response)]
     if request.floor > state.sessions.floor((request.node, request.incarnation)):
         changes.append(FloorRaised(request.node, request.incarnation, request.floor))
     return changes

@@ -68,7 +68,7 @@ def _load_records(state: State, records: Sequence[Record]) -> None:
             state.index_suspension(record)
         if newest.topics:
             state.event_store.follow(record)
-            state.note_health(record.definition.id)
+            state.record_health(record.definition.id)
 
 
 def _load_assignments(state: State, assignments: Sequence[Assignment]) -> None:
@@ -111,7 +111,7 @@ def _load_checkpoints(state: State, checkpoints: Sequence[Checkpoint]) -> None:
         force_setattr(checkpoint, "resource", record.definition.id)
         if not state.checkpoints.load(checkpoint.key, checkpoint):
             raise ValueError(f"the checkpoint of {checkpoint.key} occurs twice")
-        state.note_health(checkpoint.resource)
+        state.record_health(checkpoint.resource)
 
 
 def _load_kept(state: State, records: Sequence[KeptCheckpoint]) -> None:
@@ -178,10 +178,10 @@ def _load_floors(state: State, floors: Sequence[Floor]) -> None:
         _put(state.sessions.floors, floor.client, floor, f"the floor of {floor.client}")
 
 
-def _load_answers(state: State, answers: Sequence[Remembered]) -> None:
-    for answer in answers:
-        if state.sessions.answers.put(answer.client, answer.sequence, answer) is not None:
-            raise ValueError(f"the result of request {answer.sequence} of {answer.client} occurs twice")
+def _load_responses(state: State, responses: Sequence[Remembered]) -> None:
+    for response in responses:
+        if state.sessions.responses.put(response.client, response.sequence, response) is not None:
+            raise ValueError(f"the result of request {response.sequence} of {response.client} occurs twice")
 
 
 def _load_audit(state: State, entries: Sequence[AuditEntry]) -> None:
@@ -240,7 +240,7 @@ class Section(enum.Enum):
     PUBLISHED = "published", Published, lambda state: state.event_store.published, _load_published
     BUDGETS = "budgets", Budget, lambda state: state.budgets, _load_budgets
     FLOORS = "floors", Floor, lambda state: state.sessions.floors, _load_floors
-    ANSWERS = "answers", Remembered, lambda state: state.sessions.answers, _load_answers
+    RESPONSES = "answers", Remembered, lambda state: state.sessions.responses, _load_responses
     AUDIT = "audit", AuditEntry, lambda state: state.audit, _load_audit
     HISTORY = "history", HistoryRow, lambda state: state.history.rows, _load_history
     CORDONS = "cordons", Cordon, lambda state: state.cordons, _load_cordons

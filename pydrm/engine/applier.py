@@ -72,7 +72,7 @@ class Applier:
                 )
             self._participant.applied(request, outcome, now)
             if request.id is not None:
-                self._proposals.applied(request.id, outcome.answer)
+                self._proposals.applied(request.id, outcome.response)
 
     def _fail(self, error: BaseException) -> None:
         self._stopped = True

@@ -16,7 +16,7 @@ from pydrm.core.codec import CodecError, encode_command
 from pydrm.core.command_table import rejection_reason
 from pydrm.core.commands.request import Command
 from pydrm.core.commands.settings import AddVoter, RemoveVoter
-from pydrm.core.state.answers import Answer, Done, Refused
+from pydrm.core.state.responses import CommandResponse, Done, Rejected
 from pydrm.core.state.state import State
 from pydrm.engine.config import EngineConfig, EngineStatus
 from pydrm.engine.discovery.discovery import Discovery
@@ -33,14 +33,14 @@ from pydrm.results import Founded
 from pydrm.system.log import event, get_logger
 
 # Takes the sending node, the request payload, and a function to call once with the response. Runs on the app's loop.
-Asked = Callable[[str, bytes, Callable[[bytes], None]], None]
+RequestHandler = Callable[[str, bytes, Callable[[bytes], None]], None]
 
 _log = get_logger(__name__)
 
 T = TypeVar("T")
 
 REQUEST_BYTES_MAX = ENTRY_BYTES_MAX - 1024
-_ANSWER_LATE_S = 5.0
+_RESPONSE_LATE_S = 5.0
 _PROVE_AGAIN_S = 0.2
 
 
@@ -62,9 +62,9 @@ class Engine:
             on_failure: Called on the engine's thread, once, if the engine stops because of an error.
         """
         self.state = State()
-        self._futures = Futures(asyncio.get_running_loop(), missing=self._no_answer)
+        self._futures = Futures(asyncio.get_running_loop(), missing=self._no_response)
         self._app = Mailbox(asyncio.get_running_loop())
-        self._on_request: Asked = _respond_empty
+        self._on_request: RequestHandler = _respond_empty
         self._config = config
         self._participant = participant
         self._host = host
@@ -102,7 +102,7 @@ class Engine:
             self._inbox.post(self._finish)
         await thread.ended()
 
-    async def propose(self, command: Command, *, timeout: float) -> Answer:
+    async def propose(self, command: Command, *, timeout: float) -> CommandResponse:
         """
         Apply *command* exactly once and return the result.
 
@@ -127,13 +127,13 @@ class Engine:
         if len(encoded) > REQUEST_BYTES_MAX:
             message = f"request of {len(encoded)} bytes exceeds the limit of {REQUEST_BYTES_MAX}; split it"
             raise ClusterRefused(message, reason="too-large")
-        answered: asyncio.Future[Answer] = self._futures.future()
+        replied: asyncio.Future[CommandResponse] = self._futures.future()
         deadline = self._host.clock.now() + timeout
-        self._post(self._propose, encoded, deadline, partial(self._futures.give, answered))
+        self._post(self._propose, encoded, deadline, partial(self._futures.give, replied))
         # The engine enforces the deadline, unless it fails during this call. The longer timeout covers that case.
-        return await self._futures.wait(answered, timeout + _ANSWER_LATE_S)
+        return await self._futures.wait(replied, timeout + _RESPONSE_LATE_S)
 
-    async def add_voter(self, name: str, *, timeout: float) -> Answer:
+    async def add_voter(self, name: str, *, timeout: float) -> CommandResponse:
         """
         Make the node *name* a voter, unless it is one. It must be following this cluster and connected to this node.
 
@@ -141,10 +141,10 @@ class Engine:
             ClusterRefused: The node is not connected (reason "not-found"), or cannot become a voter ("conflict").
             Unavailable: As with `propose`; also while the node is too far behind in the log.
         """
-        command = await self._ask(lambda replica: replica.addition(name))
+        command = await self._query(lambda replica: replica.addition(name))
         return await self._change_voters(command, timeout) if command is not None else Done()
 
-    async def remove_voter(self, name: str, *, timeout: float) -> Answer:
+    async def remove_voter(self, name: str, *, timeout: float) -> CommandResponse:
         """
         Remove the node *name* from the voters. If it is running, it continues as a non-voting node.
 
@@ -152,9 +152,9 @@ class Engine:
             ClusterRefused: The node is not a voter (reason "not-found").
             Unavailable: As with `propose`.
         """
-        return await self._change_voters(await self._ask(lambda replica: replica.removal(name)), timeout)
+        return await self._change_voters(await self._query(lambda replica: replica.removal(name)), timeout)
 
-    async def _change_voters(self, command: AddVoter | RemoveVoter, timeout: float) -> Answer:
+    async def _change_voters(self, command: AddVoter | RemoveVoter, timeout: float) -> CommandResponse:
         """
         Propose *command* and wait until a quorum of the new voters has durably recorded that it is committed.
 
@@ -164,8 +164,8 @@ class Engine:
         committed; see rule 3 in `voter_changes`.
         """
         deadline = self._host.clock.now() + timeout
-        answer = await self.propose(command, timeout=timeout)
-        if not isinstance(answer, Refused):
+        response = await self.propose(command, timeout=timeout)
+        if not isinstance(response, Rejected):
             try:
                 await self._prove(command, deadline)
             except Unavailable as error:
@@ -176,7 +176,7 @@ class Engine:
                 )
                 late.stopped = error.stopped
                 raise late from error
-        return answer
+        return response
 
     async def _prove(self, command: Command, deadline: float) -> None:
         """
@@ -186,7 +186,7 @@ class Engine:
         not cancel earlier attempts.
         """
         backoff_s = _PROVE_AGAIN_S
-        attempts: set[asyncio.Task[Answer]] = set()
+        attempts: set[asyncio.Task[CommandResponse]] = set()
         try:
             while True:
                 left_s = max(deadline - self._host.clock.now(), 0.0)
@@ -204,15 +204,15 @@ class Engine:
 
     async def give_up_leadership(self) -> bool:
         """Have another voter lead instead of this stopping node, and return whether it may exit now. Idempotent."""
-        return await self._ask(lambda replica: replica.give_up_leadership())
+        return await self._query(lambda replica: replica.give_up_leadership())
 
     async def give_up_vote(self) -> bool:
         """Ask the leader to move this identical replica's vote, and return whether it may exit now. Idempotent."""
-        return await self._ask(lambda replica: replica.give_up_vote())
+        return await self._query(lambda replica: replica.give_up_vote())
 
     async def successors(self) -> tuple[str, ...]:
         """Return the identical replicas that may still be running, and could take this node's vote."""
-        return await self._ask(lambda replica: replica.successors())
+        return await self._query(lambda replica: replica.successors())
 
     async def found(self, command: Callable[[Discovery], Coroutine[Any, Any, Founded]], *, timeout: float) -> Founded:
         """
@@ -237,14 +237,14 @@ class Engine:
             assert replica.discovery is not None
             return asyncio.get_running_loop().create_task(run(replica.discovery))
 
-        _task = await self._ask(begin)  # the loop keeps only a weak reference
-        return await self._futures.wait(done, timeout + _ANSWER_LATE_S)
+        _task = await self._query(begin)  # the loop keeps only a weak reference
+        return await self._futures.wait(done, timeout + _RESPONSE_LATE_S)
 
     async def read(self, look: Callable[[State], T]) -> T:
         """Run *look* on the engine's thread, between two log entries, and return its result."""
-        return await self._ask(lambda replica: look(self.state))
+        return await self._query(lambda replica: look(self.state))
 
-    async def ask(self, node: str, payload: bytes, *, timeout: float) -> bytes:
+    async def request(self, node: str, payload: bytes, *, timeout: float) -> bytes:
         """
         Send *payload* to another node and return its response. The exchange bypasses the log and is not retried.
 
@@ -258,23 +258,23 @@ class Engine:
         if len(payload) > MESSAGE_BYTES_MAX:
             message = f"message of {len(payload)} bytes exceeds the limit of {MESSAGE_BYTES_MAX} between nodes"
             raise ClusterRefused(message, reason="too-large")
-        answered: asyncio.Future[bytes] = self._futures.future()
+        replied: asyncio.Future[bytes] = self._futures.future()
         deadline = self._host.clock.now() + timeout
-        self._post(self._ask_node, node, payload, deadline, partial(self._futures.give, answered))
-        return await self._futures.wait(answered, timeout + _ANSWER_LATE_S)
+        self._post(self._request_from_node, node, payload, deadline, partial(self._futures.give, replied))
+        return await self._futures.wait(replied, timeout + _RESPONSE_LATE_S)
 
-    def serve(self, asked: Asked) -> None:
-        """Register *asked* to handle RPC requests from other nodes on the app's loop. It must respond promptly."""
-        self._on_request = asked
+    def serve(self, on_request: RequestHandler) -> None:
+        """Register *on_request* to handle RPC requests from other nodes on the app's loop. It must respond promptly."""
+        self._on_request = on_request
 
-    async def _ask(self, ask: Callable[[Replica], T]) -> T:
+    async def _query(self, query: Callable[[Replica], T]) -> T:
         seen: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         resolve = partial(self._futures.give, seen)
 
         def run() -> None:
             assert self._replica is not None
             try:
-                resolve(ask(self._replica))
+                resolve(query(self._replica))
             except Exception as error:  # noqa: BLE001 (passed on to the caller)
                 resolve(error)
 
@@ -297,15 +297,15 @@ class Engine:
             raise _stopped("this node is not running")
         self._inbox.post(call, *arguments)
 
-    def _no_answer(self) -> BaseException:
+    def _no_response(self) -> BaseException:
         return self._failure or Unavailable("the engine is not responding; the outcome is unknown")
 
-    def _asked(self, request: RpcRequest) -> None:
-        self._on_request(request.origin, request.payload, partial(self._answer, request))
+    def _on_rpc_request(self, request: RpcRequest) -> None:
+        self._on_request(request.origin, request.payload, partial(self._respond, request))
 
-    def _answer(self, request: RpcRequest, payload: bytes) -> None:
+    def _respond(self, request: RpcRequest, payload: bytes) -> None:
         if self._inbox is not None and self._replica is not None:
-            self._inbox.post(self._replica.questions.answer, request, payload)
+            self._inbox.post(self._replica.questions.respond, request, payload)
 
     # --- on the engine's thread --------------------------------------------------------------------------------------
 
@@ -325,7 +325,7 @@ class Engine:
             self.state,
             self._participant,
             host=self._host,
-            asked=partial(self._app.post, self._asked),
+            on_request=partial(self._app.post, self._on_rpc_request),
             failed=self._fail,
         )
         try:
@@ -346,9 +346,9 @@ class Engine:
         self._replica.proposals.add(command, deadline, resolve)
         self._replica.wake()
 
-    def _ask_node(self, node: str, payload: bytes, deadline: float, resolve: Callable[[object], None]) -> None:
+    def _request_from_node(self, node: str, payload: bytes, deadline: float, resolve: Callable[[object], None]) -> None:
         assert self._replica is not None
-        self._replica.questions.ask(node, payload, deadline, resolve)
+        self._replica.questions.request(node, payload, deadline, resolve)
 
     def _finish(self) -> None:
         if self._end is not None and not self._end.done():
@@ -368,9 +368,9 @@ class Engine:
         self._finish()
 
 
-def _respond_empty(origin: str, payload: bytes, answer: Callable[[bytes], None]) -> None:
+def _respond_empty(origin: str, payload: bytes, respond: Callable[[bytes], None]) -> None:
     """Send an empty response. This is the handler until `Engine.serve` is called."""
-    answer(b"")
+    respond(b"")
 
 
 def _stopped(message: str) -> Unavailable:

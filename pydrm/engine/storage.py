@@ -92,9 +92,9 @@ class Storage:
         self._failed = failed
         self._check_room_at = now()
 
-        def noted(took_s: float) -> None:
-            self.syncs.note(took_s)
-            slow_disk.note(took_s, now())
+        def recorded(took_s: float) -> None:
+            self.syncs.record(took_s)
+            slow_disk.record(took_s, now())
             synced()
 
         self._slow_disk = slow_disk
@@ -102,7 +102,7 @@ class Storage:
             self.directory.journal,
             self._thread,
             send=send,
-            synced=noted,
+            synced=recorded,
             failed=lambda error: failed(self.failure(error)),
             now=now,
         )

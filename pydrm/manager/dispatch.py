@@ -77,10 +77,10 @@ def on_node_loop(
         try:
             with node.calls.admit() if node is not None and is_work else contextlib.nullcontext():
                 return await method(self, *args, **kwargs)
-        except ClusterRefused as refused:
-            if not is_starting or refused.reason != "not-found":
+        except ClusterRefused as rejected:
+            if not is_starting or rejected.reason != "not-found":
                 raise
-            unknown = Unavailable(f"this node has not joined yet, and as far as it knows {refused}")
+            unknown = Unavailable(f"this node has not joined yet, and as far as it knows {rejected}")
             unknown.unsent = True
             raise unknown from None
         except Unavailable as error:

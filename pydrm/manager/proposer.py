@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 
-from pydrm.agent.reports.refusal import error_of
+from pydrm.agent.reports.rejection import error_of
 from pydrm.core.commands.request import Command
 from pydrm.core.commands.resources import AddResources
 from pydrm.core.commands.settings import RaiseProtocol
 from pydrm.core.decide.protocol import PROTOCOL, raisable
 from pydrm.core.decide.settings import decide_raise_protocol
-from pydrm.core.state.answers import Answer, Done, Reason, Refused
 from pydrm.core.state.records.definitions import APPLIED, Definition
 from pydrm.core.state.records.resource import Resource
+from pydrm.core.state.responses import CommandResponse, Done, Reason, Rejected
 from pydrm.core.state.state import State
 from pydrm.errors import ClusterRefused, Unavailable
 from pydrm.manager.definitions import PART_DEFINITIONS_MAX, checked_id, parts
@@ -49,17 +49,17 @@ class Proposer:
             try:
                 if node.first_token.is_pending:
                     await node.first_token.apply(deadline - self._clock.now())
-                answer = await node.engine.propose(command, timeout=max(deadline - self._clock.now(), 0.0))
+                response = await node.engine.propose(command, timeout=max(deadline - self._clock.now(), 0.0))
             except Unavailable as error:
                 if error.stopped or node.engine.status().has_majority:
                     raise
                 raise Unavailable(f"{error} ({node.waits_for})") from None
-            if not isinstance(answer, Refused):
-                return answer
+            if not isinstance(response, Rejected):
+                return response
             # A new cluster activates the newest protocol as soon as its last voter has joined.
-            is_early = answer.reason is Reason.UNSUPPORTED and node.supervisor.upgrade_wait.is_over
+            is_early = response.reason is Reason.UNSUPPORTED and node.supervisor.upgrade_wait.is_over
             if not is_early or self._clock.now() >= deadline:
-                raise error_of(answer)
+                raise error_of(response)
             await self._clock.sleep(_RETRY_S)
 
     async def add(self, definitions: Iterable[Definition], timeout: float, *, if_absent: bool = False) -> None:
@@ -102,19 +102,19 @@ class Proposer:
             try:
                 await self.propose(command(), deadline - self._clock.now())
                 return
-            except ClusterRefused as refused:
-                if refused.reason != "stale" or self._clock.now() + _RETRY_S >= deadline:
+            except ClusterRefused as rejected:
+                if rejected.reason != "stale" or self._clock.now() + _RETRY_S >= deadline:
                     raise
             await self._clock.sleep(_RETRY_S)
 
     async def finish_upgrade(self, timeout: float) -> int:
         """Activate the newest protocol now. Otherwise, `agent.leader.upgrade` does it after a day."""
         node = self._running()
-        found: Answer | int = await node.engine.read(_next_protocol)
+        found: CommandResponse | int = await node.engine.read(_next_protocol)
         if isinstance(found, int):
             found = await node.engine.propose(RaiseProtocol(found), timeout=timeout)
         # "stale" means that the protocol is already active.
-        if isinstance(found, Refused) and found.reason is not Reason.STALE:
+        if isinstance(found, Rejected) and found.reason is not Reason.STALE:
             raise error_of(found)
         settings = node.engine.state.settings
         assert settings is not None
@@ -141,8 +141,8 @@ def _warn_of_takeover(definitions: Sequence[Definition], state: State) -> None:
         )
 
 
-def _next_protocol(state: State) -> int | Refused:
+def _next_protocol(state: State) -> int | Rejected:
     """Return the protocol to activate, or the rejection, which doesn't need to go through the Raft log."""
     to = raisable(state) or PROTOCOL
-    answer = decide_raise_protocol(state, RaiseProtocol(to)).answer
-    return answer if isinstance(answer, Refused) else to
+    response = decide_raise_protocol(state, RaiseProtocol(to)).response
+    return response if isinstance(response, Rejected) else to

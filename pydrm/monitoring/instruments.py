@@ -31,7 +31,7 @@ class Histogram:
         self.counts = [0] * (len(bounds) + 1)
         self.total = 0.0
 
-    def note(self, value: float) -> None:
+    def record(self, value: float) -> None:
         self.counts[bisect_left(self.bounds, value)] += 1
         self.total += value
 
@@ -49,7 +49,7 @@ class Tally:
         self._in_use = in_use
         self._counts: Counter[str] = Counter()
 
-    def note(self, label: str) -> None:
+    def record(self, label: str) -> None:
         fits = label in self._counts or len(self._counts) < _LABELS_MAX or self._make_room()
         self._counts[label if fits else OTHERS] += 1
 

@@ -71,7 +71,7 @@ class Meter(msgspec.Struct, gc=False):
     _before_current: int = 0
     _before_previous: int = 0
 
-    def note(self, now: float, count: int = 1) -> None:
+    def record(self, now: float, count: int = 1) -> None:
         """Count messages that arrived at *now*."""
         interval = self._interval
         if now >= interval.ends_at:

@@ -40,7 +40,7 @@ class Health:
 
 
 @attrs.frozen
-class ProbeAnswer:
+class ProbeResponse:
     status: HTTPStatus
     body: str
     content_type: str = "text/plain; charset=utf-8"
@@ -59,13 +59,13 @@ class Probes:
         self,
         health: Callable[[], Health],
         metrics: Callable[[], str],
-        elsewhere: Callable[[], Callable[[str], Awaitable[ProbeAnswer]] | None] = lambda: None,
+        elsewhere: Callable[[], Callable[[str], Awaitable[ProbeResponse]] | None] = lambda: None,
     ) -> None:
         self._health = health
         self._metrics = metrics
         self._elsewhere = elsewhere
 
-    async def answer(self, path: str) -> ProbeAnswer:
+    async def answer(self, path: str) -> ProbeResponse:
         """Return the response to a GET of *path*, which is one of `PATHS`."""
         if path in PATHS and (other := self._elsewhere()) is not None:
             return await other(path)
@@ -78,14 +78,14 @@ class Probes:
             case "/metrics":
                 return await self._metrics_response()
             case _:
-                return ProbeAnswer(HTTPStatus.NOT_FOUND, f"not found; valid paths: {', '.join(PATHS)}\n")
+                return ProbeResponse(HTTPStatus.NOT_FOUND, f"not found; valid paths: {', '.join(PATHS)}\n")
 
-    async def _metrics_response(self) -> ProbeAnswer:
+    async def _metrics_response(self) -> ProbeResponse:
         try:
             text = await to_thread(self._metrics)
         except ConfigurationError as error:
-            return ProbeAnswer(HTTPStatus.NOT_IMPLEMENTED, f"{error}\n")
-        return ProbeAnswer(HTTPStatus.OK, text, "text/plain; version=0.0.4; charset=utf-8")
+            return ProbeResponse(HTTPStatus.NOT_IMPLEMENTED, f"{error}\n")
+        return ProbeResponse(HTTPStatus.OK, text, "text/plain; version=0.0.4; charset=utf-8")
 
     async def __call__(
         self, scope: Message, receive: Callable[[], Awaitable[Message]], send: Callable[[Message], Awaitable[None]]
@@ -97,14 +97,16 @@ class Probes:
             # According to the ASGI specification, the server then continues without lifespan events.
             raise NotImplementedError(f"unsupported ASGI scope type: {scope['type']}")
         if scope["method"] in ("GET", "HEAD"):
-            answer = await self.answer(scope["path"].removeprefix(scope.get("root_path", "")))
+            response = await self.answer(scope["path"].removeprefix(scope.get("root_path", "")))
         else:
-            answer = ProbeAnswer(HTTPStatus.METHOD_NOT_ALLOWED, "only GET and HEAD are allowed\n")
-        body = answer.body.encode()
-        headers = [(b"content-type", answer.content_type.encode()), (b"content-length", str(len(body)).encode())]
-        await send({"type": "http.response.start", "status": int(answer.status), "headers": headers})
+            response = ProbeResponse(HTTPStatus.METHOD_NOT_ALLOWED, "only GET and HEAD are allowed\n")
+        body = response.body.encode()
+        headers = [(b"content-type", response.content_type.encode()), (b"content-length", str(len(body)).encode())]
+        await send({"type": "http.response.start", "status": int(response.status), "headers": headers})
         await send({"type": "http.response.body", "body": b"" if scope["method"] == "HEAD" else body})
 
 
-def _ok_unless(reason: str) -> ProbeAnswer:
-    return ProbeAnswer(HTTPStatus.SERVICE_UNAVAILABLE, f"{reason}\n") if reason else ProbeAnswer(HTTPStatus.OK, "ok\n")
+def _ok_unless(reason: str) -> ProbeResponse:
+    return (
+        ProbeResponse(HTTPStatus.SERVICE_UNAVAILABLE, f"{reason}\n") if reason else ProbeResponse(HTTPStatus.OK, "ok\n")
+    )

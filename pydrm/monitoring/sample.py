@@ -49,7 +49,7 @@ class Reading:
         is_impaired: Whether the node cannot open resources that work on other nodes.
         held: The number of resources that the node holds, by condition.
         moves: The number of resources moved to this node from another, by reason.
-        reconnects, refusals: The numbers of reconnection attempts and of rate-limit responses, by third party.
+        reconnects, rejections: The numbers of reconnection attempts and of rate-limit responses, by third party.
         lost_messages: The number of messages that did not reach the app, by reason.
         bootstrapped_at: The Unix time at which this node "formed" or "recovered" its cluster, with `pod_selector`.
         lease_left: The remaining lease time at each renewal.
@@ -66,7 +66,7 @@ class Reading:
     held: Mapping[str, int]
     moves: Mapping[str, int]
     reconnects: Mapping[str, int]
-    refusals: Mapping[str, int]
+    rejections: Mapping[str, int]
     callback_failures: int
     lost_messages: Mapping[str, int]
     elections_won: int

@@ -129,7 +129,7 @@ class Resolver:
                 outcome = error
             hung = self._now() - began > HANGS_AFTER_S
             with self._lock:
-                self._note(host, _Speed.HUNG if hung else _Speed.QUICK)
+                self._record(host, _Speed.HUNG if hung else _Speed.QUICK)
                 future = self._futures.pop(host)
                 host = self._next()
             if isinstance(outcome, Exception):
@@ -137,7 +137,7 @@ class Resolver:
             else:
                 future.set_result(outcome)
 
-    def _note(self, host: str, record: _Speed) -> None:
+    def _record(self, host: str, record: _Speed) -> None:
         self._records.pop(host, None)
         self._records[host] = record
         if len(self._records) > _RECORDS_MAX:

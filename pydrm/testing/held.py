@@ -83,7 +83,7 @@ class Held:
             early_close=EarlyClose(self.lease, clock),
             leftovers=Leftovers(clock),
             give_up_after=0,
-            on_change=self._note_change,
+            on_change=self._record_change,
             on_give_up=lambda handle: None,
         )
         self.checkpoint = checkpoint
@@ -106,7 +106,7 @@ class Held:
         self.task = asyncio.create_task(self.handle.run(kind, self.hold))
         self.handle.run_by(self.task)
 
-    def _note_change(self, handle: Handle) -> None:
+    def _record_change(self, handle: Handle) -> None:
         # A stall changes neither the condition nor the detail.
         before, self._stall = self._stall, (handle.stall, handle.stall_ms)
         if before == self._stall:
@@ -176,5 +176,5 @@ class Held:
         """Expire the lease as the agent does: pass the deadline, shut down the sockets, then cancel the handler."""
         self.lease.deadline = 0.0
         self.hold.cut()
-        self.handle.cut()
+        self.handle.force_close()
         await asyncio.wait({self.task})

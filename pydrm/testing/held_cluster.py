@@ -21,9 +21,9 @@ from pydrm.core.commands.request import Command, Request
 from pydrm.core.commands.resources import AddResources
 from pydrm.core.commands.settings import Form
 from pydrm.core.machine import apply
-from pydrm.core.state.answers import Answer
 from pydrm.core.state.records.resource import Resource
 from pydrm.core.state.records.settings import Voter
+from pydrm.core.state.responses import CommandResponse
 from pydrm.core.state.state import State
 from pydrm.engine import SystemHost
 from pydrm.manager.definitions import DefinitionBuilder
@@ -71,7 +71,7 @@ class HeldCluster:
         self._tasks = [asyncio.create_task(self._deliveries.run())]
         self._tasks += [asyncio.create_task(self._publish(_topic(pattern))) for pattern in definition.topics[:1]]
 
-    async def propose(self, command: Command, *, timeout: float) -> Answer:
+    async def propose(self, command: Command, *, timeout: float) -> CommandResponse:
         # On a real node this takes some time, during which other tasks run.
         await asyncio.sleep(0)
         return self._apply(command)
@@ -81,13 +81,13 @@ class HeldCluster:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    def _apply(self, command: Command) -> Answer:
+    def _apply(self, command: Command) -> CommandResponse:
         outcome = apply(self.state, Request(command))
         for change in outcome.changes:
-            self._watch.note(change, self._clock.now())
+            self._watch.record(change, self._clock.now())
         if news := self._watch.news():
             self._deliveries.notify(news)
-        return outcome.answer
+        return outcome.response
 
     async def _publish(self, topic: str) -> None:
         while True:

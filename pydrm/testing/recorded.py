@@ -70,7 +70,7 @@ class RecordedHold(Hold):
         self.reconnects_asked: list[str] = []
         self.sent: list[str | bytes] = []
         self.states: list[tuple[str, str]] = []
-        self.on_send(self._note_sent)
+        self.on_send(self._record_sent)
         self.on_reconnect(self.reconnects_asked.append)
         self._fence.opened(token, 1, guarded=True)
 
@@ -99,7 +99,7 @@ class RecordedHold(Hold):
         self.published.append((topic, payload))
         return Publication(event_id or f"evt_{len(self.published)}", 1, duplicate=False)
 
-    async def _note_sent(self, data: str | bytes) -> None:
+    async def _record_sent(self, data: str | bytes) -> None:
         self.sent.append(data)
 
 

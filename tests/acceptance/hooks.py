@@ -49,7 +49,7 @@ class Hooks:
             def do_POST(self) -> None:
                 body = self.rfile.read(int(self.headers["Content-Length"]))
                 content = Verifier(SECRET).verify(body, {k.lower(): v for k, v in self.headers.items()})
-                hooks._note(Posted(self.path[1:], self.headers["webhook-id"], content, time.monotonic()))
+                hooks._record(Posted(self.path[1:], self.headers["webhook-id"], content, time.monotonic()))
                 time.sleep(delay_s)
                 self.send_response(204)
                 self.end_headers()
@@ -91,6 +91,6 @@ class Hooks:
         self._server.shutdown()
         self._server.server_close()
 
-    def _note(self, posted: Posted) -> None:
+    def _record(self, posted: Posted) -> None:
         with self._lock:
             self._posted.append(posted)

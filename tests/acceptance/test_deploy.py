@@ -92,8 +92,8 @@ def check_access(node: Running) -> None:
 
 def answer_of(url: str, **headers: str) -> dict[str, Any]:
     request = urllib.request.Request(url, headers={"Authorization": f"Bearer {TOKEN}", **headers})
-    with urllib.request.urlopen(request, timeout=PATIENCE_S) as answer:
-        found: dict[str, Any] = json.load(answer)
+    with urllib.request.urlopen(request, timeout=PATIENCE_S) as response:
+        found: dict[str, Any] = json.load(response)
         return found
 
 

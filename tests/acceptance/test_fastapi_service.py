@@ -31,9 +31,9 @@ class Service:
 
     def ask(self, method: str, path: str) -> Any:
         request = urllib.request.Request(self._url + path, method=method)
-        with urllib.request.urlopen(request, timeout=PATIENCE_S) as answer:
-            text = answer.read().decode()
-            return json.loads(text) if answer.headers.get_content_type() == "application/json" else text
+        with urllib.request.urlopen(request, timeout=PATIENCE_S) as response:
+            text = response.read().decode()
+            return json.loads(text) if response.headers.get_content_type() == "application/json" else text
 
     def refuses(self, method: str, path: str) -> tuple[int, Any]:
         """Return the status and body of an error response."""
@@ -46,11 +46,11 @@ class Service:
         deadline_s = time.monotonic() + PATIENCE_S
         while True:
             try:
-                if good(answer := self.ask("GET", path)):
-                    return answer
+                if good(response := self.ask("GET", path)):
+                    return response
             except (urllib.error.URLError, ConnectionError) as error:
-                answer = error
-            assert time.monotonic() < deadline_s, answer
+                response = error
+            assert time.monotonic() < deadline_s, response
             time.sleep(0.1)
 
 

@@ -14,9 +14,9 @@ SHARE = 30
 
 
 def told(scenario: Scenario, *words: str) -> str:
-    answer = scenario.cluster["a"].cli(*words)
-    assert answer.exit_code == Exit.OK, answer
-    return answer.stdout
+    response = scenario.cluster["a"].cli(*words)
+    assert response.exit_code == Exit.OK, response
+    return response.stdout
 
 
 def stop(scenario: Scenario, name: str) -> None:
@@ -77,12 +77,12 @@ def test_drain_names_resources_of_stuck_handlers(tmp_path: Path):
         assert scenario.cluster["a"].cli("add", "-", stdin=stubborn).exit_code == Exit.OK
 
         began_s = time.monotonic()
-        answer = scenario.cluster["a"].cli("drain", "b", "--timeout", "5")
+        response = scenario.cluster["a"].cli("drain", "b", "--timeout", "5")
         took_s = time.monotonic() - began_s
 
-        assert answer.exit_code == Exit.TIMEOUT
-        assert "b still holds 1 resource; the drain continues:\n  s" in answer.stderr
-        assert "b cannot close it: the handler is still running" in answer.stderr
+        assert response.exit_code == Exit.TIMEOUT
+        assert "b still holds 1 resource; the drain continues:\n  s" in response.stderr
+        assert "b cannot close it: the handler is still running" in response.stderr
         assert 5 <= took_s < PATIENCE_S
         assert scenario.held_by("b") == []
 

@@ -18,8 +18,8 @@ def voters(scenario: Scenario, at: str) -> list[str]:
 
 
 def change(scenario: Scenario, what: str, name: str, *, at: str) -> None:
-    answer = scenario.cluster[at].cli("nodes", what, name, "--timeout", "20", timeout_s=PATIENCE_S)
-    assert answer.exit_code == 0, answer.stderr
+    response = scenario.cluster[at].cli("nodes", what, name, "--timeout", "20", timeout_s=PATIENCE_S)
+    assert response.exit_code == 0, response.stderr
 
 
 def test_late_joiner_gets_resources_and_a_vote(tmp_path: Path) -> None:

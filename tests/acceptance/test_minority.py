@@ -16,7 +16,7 @@ from tests.waiting import PATIENCE_S
 WITHOUT_MAJORITY_S = 5 * LEASE_TTL_S
 
 
-def assert_it_refuses(scenario: Scenario, name: str) -> None:
+def assert_it_rejects(scenario: Scenario, name: str) -> None:
     added = scenario.add(["late"], at=name, timeout_s=2)
     removed = scenario.cluster[name].cli("remove", "r1", "--timeout", "2")
     status = scenario.cluster[name].cli("status", "--json")
@@ -33,7 +33,7 @@ def test_last_of_three_rejects_writes_and_holds_nothing_after_its_lease(tmp_path
 
         ended = scenario.diary.ended(killed_s, nodes="a")
         assert max(stay.until_s for stay in ended) <= killed_s + LEASE_TTL_S
-        assert_it_refuses(scenario, "a")
+        assert_it_rejects(scenario, "a")
         assert "\nproblem    b, c cannot be reached\n" in scenario.cluster["a"].cli("status").stdout
         assert scenario.diary.held() == {}
 
@@ -53,20 +53,20 @@ def test_node_without_quorum_stays_in_service_and_shows_it_in_metrics(tmp_path: 
         killed_s = max(scenario.cluster[name].kill() for name in "bc")
         address = scenario.cluster.admins["a"]
 
-        answers = set()
+        responses = set()
         while time.monotonic() < killed_s + WITHOUT_MAJORITY_S:
-            answers |= {(path, status_of(f"{address}{path}")) for path in ("/livez", "/readyz")}
+            responses |= {(path, status_of(f"{address}{path}")) for path in ("/livez", "/readyz")}
             time.sleep(0.2)
 
-        assert answers == {("/livez", 200), ("/readyz", 200)}
+        assert responses == {("/livez", 200), ("/readyz", 200)}
         with urlopen(f"{address}/metrics", timeout=PATIENCE_S) as metrics:
             assert "\npydrm_has_majority 0.0\n" in metrics.read().decode()
 
 
 def status_of(url: str) -> int:
     try:
-        with urlopen(url, timeout=PATIENCE_S) as answer:
-            return int(answer.status)
+        with urlopen(url, timeout=PATIENCE_S) as response:
+            return int(response.status)
     except HTTPError as error:
         return error.code
 
@@ -89,7 +89,7 @@ def test_partitioned_leader_loses_its_resources_and_nothing_is_held_twice(tmp_pa
         scenario.settle(others, cut_s)
 
         assert scenario.diary.loads()[others[0]] == 15
-        assert_it_refuses(scenario, leader)
+        assert_it_rejects(scenario, leader)
         scenario.cluster.links.heal()
         healed_s = time.monotonic()
         there = [row["id"] for row in scenario.cluster[others[0]].cli("resources", "--json").json()]

@@ -16,7 +16,7 @@ GROWTH_BYTES_MAX = 48 * 1024 * 1024
 BARRAGE_S = 6.0
 
 
-def refusals(scenario: Scenario, name: str, other: str) -> list[str]:
+def rejections(scenario: Scenario, name: str, other: str) -> list[str]:
     """The lines in *name*'s log which say that one of the two refuses the other."""
     return [
         line
@@ -28,7 +28,7 @@ def refusals(scenario: Scenario, name: str, other: str) -> list[str]:
 def wait_refused(scenario: Scenario, name: str, others: str) -> None:
     """Wait until *name* and each of *others* have logged the rejection. Startup time depends on the machine."""
     deadline_s = time.monotonic() + PATIENCE_S
-    while not all(refusals(scenario, other, name) and refusals(scenario, name, other) for other in others):
+    while not all(rejections(scenario, other, name) and rejections(scenario, name, other) for other in others):
         assert time.monotonic() < deadline_s, f"{name} is not refused after {PATIENCE_S:.0f} s"
         time.sleep(0.05)
 
@@ -48,7 +48,7 @@ def test_returning_empty_voter_is_rejected_and_does_not_count(tmp_path: Path) ->
         assert scenario.diary.stays(since_s=returned_s, nodes="c") == []
         assert scenario.diary.ended(returned_s) == []
         for other in "ab":
-            for [line] in (refusals(scenario, other, "c"), refusals(scenario, "c", other)):
+            for [line] in (rejections(scenario, other, "c"), rejections(scenario, "c", other)):
                 assert "data directory is not the one that the cluster knows" in line
 
         scenario.cluster["b"].kill()
@@ -71,9 +71,9 @@ def test_untrusted_peer_is_rejected_with_one_log_line_on_each_side(tmp_path: Pat
         assert scenario.diary.stays(nodes="x") == []
         assert scenario.diary.ended(started_s) == []
         for voter in "abc":
-            [line] = refusals(scenario, voter, "x")
+            [line] = rejections(scenario, voter, "x")
             assert "belongs to cluster" in line
-            assert len(refusals(scenario, "x", voter)) == 1
+            assert len(rejections(scenario, "x", voter)) == 1
         scenario.verify()
 
 

@@ -54,8 +54,8 @@ class Upgrade:
     def wait_told(self, at: str, beginning: str) -> None:
         """Wait until `pydrm upgrade` prints *beginning*. A node updates this status every second."""
         deadline_s = time.monotonic() + PATIENCE_S
-        while not (answer := self.scenario.cluster[at].cli("upgrade")).stdout.startswith(beginning):
-            assert time.monotonic() < deadline_s, answer
+        while not (response := self.scenario.cluster[at].cli("upgrade")).stdout.startswith(beginning):
+            assert time.monotonic() < deadline_s, response
 
 
 @pytest.mark.parametrize("release", RELEASES)

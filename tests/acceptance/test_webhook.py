@@ -36,8 +36,8 @@ def subscribe(scenario: Scenario, hooks: Hooks, delivery: str) -> None:
         )
         for name in SUBSCRIPTIONS
     )
-    answer = scenario.cluster["a"].cli("add", "-", stdin="\n".join(lines))
-    assert answer.exit_code == 0, answer.stderr
+    response = scenario.cluster["a"].cli("add", "-", stdin="\n".join(lines))
+    assert response.exit_code == 0, response.stderr
 
 
 class Publisher:

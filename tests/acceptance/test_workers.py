@@ -62,9 +62,9 @@ class Server:
             connection.settimeout(PATIENCE_S)
             connection.connect(str(self._sockets / str(worker)))
             connection.sendall(json.dumps([method, arguments]).encode() + b"\n")
-            answer = json.loads(b"".join(iter(lambda: connection.recv(65536), b"")))
-        assert "error" not in answer, f"{method}{arguments}: {answer['error']}\n{self.log.read_text()[-3000:]}"
-        return answer["result"]
+            response = json.loads(b"".join(iter(lambda: connection.recv(65536), b"")))
+        assert "error" not in response, f"{method}{arguments}: {response['error']}\n{self.log.read_text()[-3000:]}"
+        return response["result"]
 
     def workers(self) -> list[int]:
         """Return the workers that run, as soon as there are enough."""

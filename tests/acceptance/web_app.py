@@ -35,11 +35,11 @@ if CONFIG in os.environ:
         from aiohttp import web
 
         async def stream(request: web.Request) -> web.StreamResponse:
-            answer = web.StreamResponse()
-            await answer.prepare(request)
+            response = web.StreamResponse()
+            await response.prepare(request)
             async for tick in ticks():
-                await answer.write(tick.encode())
-            return answer
+                await response.write(tick.encode())
+            return response
 
         aiohttp_app = web.Application()
         aiohttp_app.add_routes([web.get("/ticks", stream)])

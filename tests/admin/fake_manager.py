@@ -73,21 +73,21 @@ class FakeBudgets:
     def __init__(self, note: Callable[[float], None]) -> None:
         self.limits: dict[str, dict[str, Any]] = {}
         self.held_back: set[str] = set()
-        self._note = note
+        self._record = note
 
     async def set(self, group: str, *, timeout: float = 10, **limits: Any) -> tuple[str, ...]:
-        self._note(timeout)
+        self._record(timeout)
         budget_of(group, limits)
         group = host_in(group) or group
         self.limits[group] = limits
         return (group,)
 
     async def remove(self, group: str, *, timeout: float = 10) -> bool:
-        self._note(timeout)
+        self._record(timeout)
         return self.limits.pop(group, None) is not None
 
     async def resume(self, group: str, *, timeout: float = 10) -> bool:
-        self._note(timeout)
+        self._record(timeout)
         was_in_cooldown = group in self.held_back
         self.held_back.discard(group)
         return was_in_cooldown
@@ -101,13 +101,13 @@ class FakeBudgets:
 class FakeSettings:
     def __init__(self, note: Callable[[float], None]) -> None:
         self.lease_ttl = 2.0
-        self._note = note
+        self._record = note
 
     def get(self) -> dict[str, float]:
         return {"lease_ttl": self.lease_ttl}
 
     async def set(self, *, lease_ttl: float | str, timeout: float) -> None:
-        self._note(timeout)
+        self._record(timeout)
         self.lease_ttl = RawSettings(lease_ttl=lease_ttl).seconds("lease_ttl", least=0.5, most=600)
 
 
@@ -177,13 +177,13 @@ class FakeManager:
         self.voters = FakeVoters()
         self.webhooks = FakeWebhooks()
         self.published: list[tuple[str, Any]] = []
-        self.budgets = FakeBudgets(self._note)
-        self.settings = FakeSettings(self._note)
+        self.budgets = FakeBudgets(self._record)
+        self.settings = FakeSettings(self._record)
 
     async def publish(
         self, topic: str, payload: Any, *, event_id: str | None = None, timeout: float = 10
     ) -> Publication:
-        self._note(timeout)
+        self._record(timeout)
         self.published.append((topic, payload))
         return Publication(event_id or "evt_1", 2, duplicate=len(self.published) > 1)
 
@@ -239,22 +239,22 @@ class FakeManager:
                 raise InvalidResource("no handler is registered", resource=resource.id, field="kind")
 
     async def add(self, *resources: Resource, timeout: float) -> list[AssignmentView]:
-        self._note(timeout)
+        self._record(timeout)
         self.kept |= {resource.id: resource for resource in resources}
         return [AssignmentView(resource.id, 0, "open", "a", 1) for resource in resources]
 
     async def remove(self, *ids: str, timeout: float) -> list[str]:
-        self._note(timeout)
+        self._record(timeout)
         return [name for name in ids if self.kept.pop(name, None) is not None]
 
     async def pause(self, *ids: str, reason: str, timeout: float) -> list[str]:
-        self._note(timeout)
+        self._record(timeout)
         there = [name for name in ids if name in self.kept]
         self.paused |= dict.fromkeys(there, reason)
         return there
 
     async def resume(self, *ids: str, timeout: float) -> list[str]:
-        self._note(timeout)
+        self._record(timeout)
         there = [name for name in ids if name in self.kept]
         for name in there:
             self.paused.pop(name, None)
@@ -262,13 +262,13 @@ class FakeManager:
         return there
 
     async def force_release(self, id: str, *, reason: str, timeout: float) -> None:
-        self._note(timeout)
+        self._record(timeout)
         if id not in self.kept:
             raise ClusterRefused(f"there is no resource {id!r}", reason="not-found")
         self.forced.append({"number": len(self.forced) + 1, "id": id, "node": "a", "token": 7, "reason": reason})
 
     async def reconnect(self, id: str, *, reason: str, timeout: float) -> None:
-        self._note(timeout)
+        self._record(timeout)
         if id not in self.kept:
             raise ClusterRefused(f"there is no resource {id!r}", reason="not-found")
         self.failed.pop(id, None)
@@ -315,26 +315,26 @@ class FakeManager:
         return {"state": "open", "detail": "", "source": source}
 
     async def send(self, id: str, data: str | bytes, *, timeout: float) -> Delivered:
-        self._note(timeout)
+        self._record(timeout)
         if id not in self.kept:
             raise ClusterRefused(f"there is no resource {id!r}", reason="not-found")
         self.sent.append((id, data))
         return Delivered("b", 7)
 
     async def balance(self, *, timeout: float) -> None:
-        self._note(timeout)
+        self._record(timeout)
         self.balanced = True
 
     async def cordon(self, node: str, *, timeout: float) -> None:
-        self._note(timeout)
+        self._record(timeout)
         self.cordons[node] = "cordoned"
 
     async def uncordon(self, node: str, *, timeout: float) -> None:
-        self._note(timeout)
+        self._record(timeout)
         del self.cordons[node]
 
     async def drain(self, node: str, *, timeout: float) -> list[LeftRow]:
-        self._note(timeout)
+        self._record(timeout)
         self.cordons[node] = "drained"
         return self.left
 
@@ -345,7 +345,7 @@ class FakeManager:
         return self.left
 
     async def move(self, id: str, node: str, *, timeout: float) -> None:
-        self._note(timeout)
+        self._record(timeout)
         self.moved.append((id, node))
 
     def plan(self, *, without: str) -> Plan:
@@ -360,15 +360,15 @@ class FakeManager:
         }
 
     async def forget_node(self, name: str, *, timeout: float) -> None:
-        self._note(timeout)
+        self._record(timeout)
         self.forgotten.append(name)
 
     async def finish_upgrade(self, *, timeout: float) -> int:
-        self._note(timeout)
+        self._record(timeout)
         self.protocol = {"in_force": 2, "newest": 2, "waits_for": ""}
         return 2
 
-    def _note(self, timeout: float) -> None:
+    def _record(self, timeout: float) -> None:
         self.timeouts.append(timeout)
         if self.failure is not None:
             raise self.failure

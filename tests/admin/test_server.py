@@ -83,9 +83,9 @@ def test_resources_are_added_from_an_array_or_from_lines(body: str, content_type
     manager = FakeManager()
 
     async def talk(ask: Ask) -> None:
-        answer = await ask("POST", "/v1/resources?timeout=3", data=body, headers={"Content-Type": content_type})
+        response = await ask("POST", "/v1/resources?timeout=3", data=body, headers={"Content-Type": content_type})
 
-        assert answer == (200, {"added": 2})
+        assert response == (200, {"added": 2})
         assert manager.kept == {"r1": Resource.from_dict(R1), "r2": Resource.from_dict(R2)}
         assert manager.timeouts == [3.0]
 
@@ -99,9 +99,9 @@ def test_resources_are_removed_and_an_unknown_one_is_not_found() -> None:
 
     async def talk(ask: Ask) -> None:
         assert await ask("POST", "/v1/resources/remove", json={"ids": ["r1"]}) == (200, {"removed": 1})
-        status, answer = await ask("POST", "/v1/resources/remove", json={"ids": ["r1", "r2"]})
-        assert (status, answer["reason"]) == (404, "not-found")
-        assert answer["error"] == "there is no resource 'r1'; 1 was removed"
+        status, response = await ask("POST", "/v1/resources/remove", json={"ids": ["r1", "r2"]})
+        assert (status, response["reason"]) == (404, "not-found")
+        assert response["error"] == "there is no resource 'r1'; 1 was removed"
         assert manager.kept == {}
 
     served(manager, talk)
@@ -112,10 +112,10 @@ def test_a_bad_definition_adds_nothing_and_its_field_is_named() -> None:
     manager = FakeManager()
 
     async def talk(ask: Ask) -> None:
-        status, answer = await ask("POST", "/v1/resources", json=[R1, {"id": "r2"}])
+        status, response = await ask("POST", "/v1/resources", json=[R1, {"id": "r2"}])
 
         assert status == 400
-        assert answer == {
+        assert response == {
             "error": "resource 'r2', field 'kind': is missing",
             "reason": "invalid",
             "resource": "r2",
@@ -146,26 +146,26 @@ def test_a_bad_definition_adds_nothing_and_its_field_is_named() -> None:
 )
 def test_a_malformed_request_is_invalid(path: str, body: str) -> None:
     async def talk(ask: Ask) -> None:
-        status, answer = await ask(
+        status, response = await ask(
             "POST", path, data=body.encode("latin-1"), headers={"Content-Type": "application/json"}
         )
-        assert (status, answer["reason"]) == (400, "invalid")
+        assert (status, response["reason"]) == (400, "invalid")
 
     served(FakeManager(), talk)
 
 
 def test_change_without_quorum_has_the_reason_no_majority() -> None:
     async def talk(ask: Ask) -> None:
-        status, answer = await ask("POST", "/v1/resources", json=[R1])
-        assert (status, answer["reason"]) == (503, "no-majority")
+        status, response = await ask("POST", "/v1/resources", json=[R1])
+        assert (status, response["reason"]) == (503, "no-majority")
 
     served(minority(), talk)
 
 
 def test_a_change_that_was_only_slow_is_a_timeout() -> None:
     async def talk(ask: Ask) -> None:
-        status, answer = await ask("POST", "/v1/resources", json=[R1])
-        assert (status, answer["reason"]) == (503, "timeout")
+        status, response = await ask("POST", "/v1/resources", json=[R1])
+        assert (status, response["reason"]) == (503, "timeout")
 
     served(failing(Unavailable("gave up")), talk)
 
@@ -175,8 +175,8 @@ def test_bug_returns_an_internal_error_and_the_next_request_works() -> None:
     manager = FakeManager(failure=ZeroDivisionError("oh"))
 
     async def talk(ask: Ask) -> None:
-        status, answer = await ask("POST", "/v1/resources", json=[R1])
-        assert (status, answer["reason"]) == (500, "failed")
+        status, response = await ask("POST", "/v1/resources", json=[R1])
+        assert (status, response["reason"]) == (500, "failed")
         assert (await ask("GET", "/v1/status"))[0] == 200
 
     served(manager, talk)
@@ -184,13 +184,13 @@ def test_bug_returns_an_internal_error_and_the_next_request_works() -> None:
 
 def test_a_body_that_is_too_long_is_refused() -> None:
     async def talk(ask: Ask) -> None:
-        status, answer = await ask(
+        status, response = await ask(
             "POST",
             "/v1/resources",
             data=b" " * (BODY_BYTES_MAX + 1),
             headers={"Content-Type": "application/json"},
         )
-        assert (status, answer["reason"]) == (413, "too-large")
+        assert (status, response["reason"]) == (413, "too-large")
 
     served(FakeManager(), talk)
 
@@ -201,10 +201,10 @@ def test_cross_site_form_post_changes_nothing() -> None:
 
     async def talk(ask: Ask) -> None:
         for content_type in ("text/plain", "application/x-www-form-urlencoded"):
-            status, answer = await ask(
+            status, response = await ask(
                 "POST", "/v1/resources", data=json.dumps([R1]), headers={"Content-Type": content_type}
             )
-            assert (status, answer["reason"]) == (415, "wrong-type")
+            assert (status, response["reason"]) == (415, "wrong-type")
         assert manager.kept == {}
 
     served(manager, talk)
@@ -215,9 +215,9 @@ def test_a_foreign_host_name_is_refused(host: str) -> None:
     """DNS rebinding: an attacker's name may resolve to this machine."""
 
     async def talk(ask: Ask) -> None:
-        status, answer = await ask("GET", "/v1/status", headers={"Host": host})
-        assert (status, answer["reason"]) == (403, "forbidden")
-        assert "set admin_token_file" in str(answer)
+        status, response = await ask("GET", "/v1/status", headers={"Host": host})
+        assert (status, response["reason"]) == (403, "forbidden")
+        assert "set admin_token_file" in str(response)
 
     served(FakeManager(), talk)
 
@@ -233,8 +233,8 @@ def test_ip_address_and_localhost_are_accepted_as_host(host: str) -> None:
 def test_unknown_path_returns_a_json_error() -> None:
     async def talk(ask: Ask) -> None:
         assert (await ask("GET", "/v1/nothing"))[0] == 404
-        status, answer = await ask("GET", "/v1/resources/remove")
-        assert (status, answer["reason"]) == (405, "method-not-allowed")
+        status, response = await ask("GET", "/v1/resources/remove")
+        assert (status, response["reason"]) == (405, "method-not-allowed")
 
     served(FakeManager(), talk)
 
@@ -299,8 +299,8 @@ def test_data_is_sent_as_text_or_as_bytes(body: dict[str, str], sent: str | byte
 )
 def test_a_send_without_data_is_refused(body: object) -> None:
     async def talk(ask: Ask) -> None:
-        status, answer = await ask("POST", "/v1/send", json=body)
-        assert (status, answer["reason"]) == (400, "invalid")
+        status, response = await ask("POST", "/v1/send", json=body)
+        assert (status, response["reason"]) == (400, "invalid")
 
     served(FakeManager(), talk)
 

@@ -44,9 +44,9 @@ def test_first_snapshot_is_complete_and_later_ones_are_deltas() -> None:
         async with (
             AdminServer(manager, "127.0.0.1:0") as server,
             aiohttp.ClientSession(server.url, read_bufsize=2**20) as session,  # a line has to fit
-            session.get("/v1/watch") as answer,
+            session.get("/v1/watch") as response,
         ):
-            resources, last = await look(answer)
+            resources, last = await look(response)
             assert resources == manager.resources()
             assert last["status"] == manager.status()
             assert last["gone"] == last["budgets"] == []
@@ -54,7 +54,7 @@ def test_first_snapshot_is_complete_and_later_ones_are_deltas() -> None:
 
             manager.paused["r7"] = "for a while"
             del manager.kept[f"r{count - 1}"]
-            while not (changed := await look(answer))[0]:
+            while not (changed := await look(response))[0]:
                 pass
             resources, last = changed
             assert [(row["id"], row["state"]) for row in resources] == [("r7", "paused")]
@@ -68,14 +68,14 @@ def test_stopping_the_server_ends_open_streams() -> None:
     async def main() -> None:
         server = AdminServer(FakeManager(), "127.0.0.1:0")
         await server.start()
-        async with aiohttp.ClientSession(server.url) as session, session.get("/v1/watch") as answer:
-            await look(answer)
+        async with aiohttp.ClientSession(server.url) as session, session.get("/v1/watch") as response:
+            await look(response)
 
             await server.stop()
 
             async with asyncio.timeout(PATIENCE_S):
                 with contextlib.suppress(aiohttp.ClientError):
-                    await answer.read()
+                    await response.read()
 
     asyncio.run(main())
 
@@ -168,8 +168,8 @@ def test_client_that_leaves_at_once_logs_no_error(caplog: pytest.LogCaptureFixtu
                 _, writer = await asyncio.open_connection(host, int(port))
                 writer.write(f"GET /v1/watch HTTP/1.1\r\nHost: {host}:{port}\r\n\r\n".encode())
                 writer.close()
-            async with aiohttp.ClientSession(server.url) as session, session.get("/v1/watch") as answer:
-                await look(answer)
+            async with aiohttp.ClientSession(server.url) as session, session.get("/v1/watch") as response:
+                await look(response)
 
     asyncio.run(main())
 

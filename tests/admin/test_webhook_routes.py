@@ -43,8 +43,8 @@ def test_an_event_is_published() -> None:
 
     async def talk(ask: Ask) -> None:
         event = {"topic": "orders", "payload": {"id": 1}, "event_id": "evt_9"}
-        answer = {"event_id": "evt_9", "matched": 2, "duplicate": False}
-        assert await ask("POST", "/v1/events?timeout=3", json=event) == (200, answer)
+        response = {"event_id": "evt_9", "matched": 2, "duplicate": False}
+        assert await ask("POST", "/v1/events?timeout=3", json=event) == (200, response)
         assert (manager.published, manager.timeouts) == ([("orders", {"id": 1})], [3.0])
 
     served(manager, talk)
@@ -58,8 +58,8 @@ def test_a_body_of_another_shape_is_refused(path: str, body: object) -> None:
     """The error shows the right shape."""
 
     async def talk(ask: Ask) -> None:
-        status, answer = await ask("POST", path, json=body)
-        assert (status, answer["reason"]) == (400, "invalid")
-        assert answer["error"].startswith("the body must be")
+        status, response = await ask("POST", path, json=body)
+        assert (status, response["reason"]) == (400, "invalid")
+        assert response["error"].startswith("the body must be")
 
     served(FakeManager(), talk)

@@ -41,11 +41,11 @@ from pydrm.core.commands.request import Command, Request
 from pydrm.core.commands.resources import AddResources, ForceRelease, RemoveResources
 from pydrm.core.commands.settings import Form
 from pydrm.core.machine import Outcome, apply
-from pydrm.core.state.answers import Answer, Reason, Refused
 from pydrm.core.state.changes import AssignmentChanged, AssignmentDropped, BudgetChanged, BudgetDropped, Cause
 from pydrm.core.state.records.assignments import Assignment, Condition, Holder
 from pydrm.core.state.records.resource import Resource
 from pydrm.core.state.records.settings import Voter
+from pydrm.core.state.responses import CommandResponse, Reason, Rejected
 from pydrm.core.state.state import State
 from pydrm.engine import REQUEST_BYTES_MAX
 from pydrm.errors import ClusterRefused, DrmError, Unavailable
@@ -103,7 +103,7 @@ async def until(condition: Callable[[], bool], timeout_s: float = 60) -> None:
 
 def refusing(kind: type) -> Callable[[Command], bool]:
     """
-    Return a function for `AgentCluster.refuse` that makes the engine reject commands of *kind* before they are
+    Return a function for `AgentCluster.reject` that makes the engine reject commands of *kind* before they are
     proposed.
     """
 
@@ -211,7 +211,7 @@ class AgentNode:
     def state(self) -> State:
         return self._cluster.state
 
-    async def propose(self, command: Command, *, timeout: float) -> Answer:
+    async def propose(self, command: Command, *, timeout: float) -> CommandResponse:
         self.asked += 1
         if self.failure is not None:
             raise self.failure
@@ -226,11 +226,11 @@ class AgentNode:
     def join(self) -> int:
         former = self.state.nodes.get(self.name)
         replaces = former.incarnation if former else 0
-        answer = self._cluster.do(Join(self.name, f"boot-{replaces}", replaces, 2000, f"disk-{self.name}"))
+        response = self._cluster.do(Join(self.name, f"boot-{replaces}", replaces, 2000, f"disk-{self.name}"))
         self.lease.deadline = float("inf")
-        self.lease.incarnation = answer.number
-        self.agent.joined(answer.number)
-        return answer.number
+        self.lease.incarnation = response.number
+        self.agent.joined(response.number)
+        return response.number
 
     def expire(self) -> None:
         """End the node's lease in the cluster, and have its agent fenced."""
@@ -255,13 +255,13 @@ class AgentCluster:
 
     Attributes:
         commands: All commands that were applied.
-        refuse: Called with each command before it is applied; True loses the command.
+        reject: Called with each command before it is applied; True loses the command.
     """
 
     def __init__(self) -> None:
         self.state = State()
         self.commands: list[Command] = []
-        self.refuse: Callable[[Command], bool] = lambda command: False
+        self.reject: Callable[[Command], bool] = lambda command: False
         self.nodes: dict[str, AgentNode] = {}
         self._budgets = BudgetWatch()
         self._quarantines = QuarantineWatch()
@@ -273,9 +273,9 @@ class AgentCluster:
         node.join()
         return node
 
-    def do(self, command: Command) -> Answer:
-        if self.refuse(command):
-            return Refused(Reason.STALE, "lost, says the test")
+    def do(self, command: Command) -> CommandResponse:
+        if self.reject(command):
+            return Rejected(Reason.STALE, "lost, says the test")
         self.commands.append(command)
         outcome = apply(self.state, Request(command))
         keys = []
@@ -288,22 +288,22 @@ class AgentCluster:
                 keys.append((change.resource, change.slot))
         for node in self.nodes.values():
             asyncio.get_running_loop().call_soon(node.agent.changed, keys)
-        self._note_budgets(outcome)
-        return outcome.answer
+        self._record_budgets(outcome)
+        return outcome.response
 
-    def _note_budgets(self, outcome: Outcome) -> None:
+    def _record_budgets(self, outcome: Outcome) -> None:
         """Update each node's shares and notify its agent of changed budgets, as the engine's thread would."""
         loop = asyncio.get_running_loop()
         touched = dict(self.state.index.touched)
         for node in self.nodes.values():
             for change in outcome.changes:
-                node.shares.note(self.state, change, loop.time())
+                node.shares.record(self.state, change, loop.time())
             self.state.index.touched.update(touched)
             node.shares.update(self.state, loop.time())
         self.state.index.touched.clear()
         for change in outcome.changes:
-            self._budgets.note(change, loop.time())
-            self._quarantines.note(change, loop.time())
+            self._budgets.record(change, loop.time())
+            self._quarantines.record(change, loop.time())
             if isinstance(change, (BudgetChanged, BudgetDropped)):
                 group = change.budget.group if isinstance(change, BudgetChanged) else change.group
                 for node in self.nodes.values():

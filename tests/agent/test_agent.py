@@ -42,7 +42,7 @@ def test_removed_resource_is_closed_before_its_release_is_proposed() -> None:
         cluster.add("r1")
         await until(lambda: cluster.is_open("r1"))
         open_at_release = []
-        cluster.refuse = lambda command: (
+        cluster.reject = lambda command: (
             isinstance(command, Release) and bool(open_at_release.append(dict(node.actor.open)))
         )
 
@@ -114,7 +114,7 @@ def test_lost_release_is_proposed_again() -> None:
         cluster.add("r1")
         await until(lambda: cluster.is_open("r1"))
         losses = iter([True, True])
-        cluster.refuse = lambda command: isinstance(command, Release) and next(losses, False)
+        cluster.reject = lambda command: isinstance(command, Release) and next(losses, False)
 
         cluster.remove("r1")
         await until(lambda: "r1" not in cluster.state.records)
@@ -192,9 +192,9 @@ def test_failed_proposal_does_not_block_others(kind: type) -> None:
         if kind is Release:
             await until(lambda: cluster.is_open("r1"))
             cluster.remove("r1")
-        cluster.refuse = refusing(kind)
+        cluster.reject = refusing(kind)
         await asyncio.sleep(3)
-        cluster.refuse = lambda command: False
+        cluster.reject = lambda command: False
         cluster.add("r2")
 
         await until(lambda: cluster.is_open("r2"))

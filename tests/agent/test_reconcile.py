@@ -42,7 +42,7 @@ def actions(wanted: dict[int, Desired], had: dict[int, HandleStage]) -> list[Act
         (assignment(Phase.RELEASING, mine(7), mine(8)), {7: Desired.RELEASE, 8: Desired.OPEN}),
         (assignment(Phase.RELEASING, other(7), mine(8, revision=4)), {8: Desired.KEEP}),
         (assignment(Phase.REMOVING, mine(7), mine(8)), {7: Desired.RELEASE, 8: Desired.RELEASE}),
-        (assignment(Phase.HELD, other(9), excluded=(mine(7),)), {7: Desired.CUT}),
+        (assignment(Phase.HELD, other(9), excluded=(mine(7),)), {7: Desired.FORCE_CLOSE}),
     ],
 )
 def test_each_own_claim_has_a_desired_state(situation: Assignment, expected: dict[int, Desired]) -> None:
@@ -76,12 +76,12 @@ def test_unmanaged_resource_has_no_desired_state() -> None:
         (Desired.RELEASE, HandleStage.LIVE, ActionType.CLOSE),
         (Desired.RELEASE, HandleStage.CLOSING, None),
         (Desired.RELEASE, HandleStage.GONE, ActionType.RELEASE),
-        (Desired.CUT, None, ActionType.RELEASE),
-        (Desired.CUT, HandleStage.LIVE, ActionType.CUT),
-        (Desired.CUT, HandleStage.CLOSING, ActionType.CUT),
-        (Desired.CUT, HandleStage.GONE, ActionType.RELEASE),
-        (None, HandleStage.LIVE, ActionType.CUT),
-        (None, HandleStage.CLOSING, ActionType.CUT),
+        (Desired.FORCE_CLOSE, None, ActionType.RELEASE),
+        (Desired.FORCE_CLOSE, HandleStage.LIVE, ActionType.FORCE_CLOSE),
+        (Desired.FORCE_CLOSE, HandleStage.CLOSING, ActionType.FORCE_CLOSE),
+        (Desired.FORCE_CLOSE, HandleStage.GONE, ActionType.RELEASE),
+        (None, HandleStage.LIVE, ActionType.FORCE_CLOSE),
+        (None, HandleStage.CLOSING, ActionType.FORCE_CLOSE),
         (None, HandleStage.GONE, ActionType.FORGET),
     ],
 )
@@ -107,7 +107,7 @@ def test_a_release_is_proposed_even_if_nothing_was_ever_opened() -> None:
 def test_nothing_is_opened_beside_a_handle_of_a_former_incarnation() -> None:
     wanted, had = {9: Desired.OPEN}, {7: HandleStage.CLOSING}
 
-    assert actions(wanted, had) == [Action(ActionType.CUT, 7)]
+    assert actions(wanted, had) == [Action(ActionType.FORCE_CLOSE, 7)]
     assert actions(wanted, {}) == [Action(ActionType.OPEN, 9)]
 
 

@@ -28,11 +28,11 @@ from pydrm.core.decide.placement.placement import STEP_ASSIGNMENTS_MAX
 from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.core.decide.recovery import decide_begin_recovery
 from pydrm.core.machine import Outcome
-from pydrm.core.state.answers import Done
 from pydrm.core.state.changes import BudgetChanged, BudgetDropped
 from pydrm.core.state.records.assignments import AssignmentKey, Condition
 from pydrm.core.state.records.budgets import Budget
 from pydrm.core.state.records.nodes import Role
+from pydrm.core.state.responses import Done
 from pydrm.core.state.state import State, evolve
 from pydrm.engine import Membership, RaftStatus
 from pydrm.errors import ConfigurationError, DrmError, Superseded
@@ -669,7 +669,7 @@ def test_renewal_sent_before_fencing_does_not_hide_the_fencing():
     scenario = joined()
     scenario.tick(0.5)
     scenario.clock.seconds = START + 1.8
-    scenario.lease.cut_at = START + 1.71
+    scenario.lease.force_closed_at = START + 1.71
     scenario.commit()
     extended = scenario.lease.valid(scenario.now)
 
@@ -759,7 +759,7 @@ def test_process_stops_when_another_takes_over_its_name():
     outcome = scenario.apply(foreign)
     scenario.tick(0.5)
 
-    assert outcome.answer == Done(number=2)
+    assert outcome.response == Done(number=2)
     assert not scenario.lease.valid(scenario.now)
     (failure,) = scenario.failures
     assert isinstance(failure, Superseded)
@@ -781,7 +781,7 @@ def test_former_processes_of_the_node_do_not_stop_this_one():
 # --- stopping --------------------------------------------------------------------------------------------------------
 
 
-class NotedFence(Fence):
+class RecordingFence(Fence):
     """Records whether the lease was valid each time it is queried for remaining handles."""
 
     def __init__(self) -> None:
@@ -796,7 +796,7 @@ class NotedFence(Fence):
 
 def test_stopping_node_ends_its_lease_before_checking_for_remaining_handles():
     """A handler that connects at that moment is known to the fence, or sees that the lease is over."""
-    fence = NotedFence()
+    fence = RecordingFence()
     scenario = joined(fence=fence)
     fence.valid = lambda: scenario.lease.valid(scenario.now)
     scenario.live(1.0)

@@ -26,7 +26,7 @@ def silent() -> Iterator[tuple[str, list[bytes]]]:
     """Accept connections, and close each after its request, as a node does that dies at that moment."""
     seen: list[bytes] = []
 
-    def answer(server: socket.socket) -> None:
+    def response(server: socket.socket) -> None:
         with contextlib.suppress(OSError):
             while True:
                 connection, _ = server.accept()
@@ -35,7 +35,7 @@ def silent() -> Iterator[tuple[str, list[bytes]]]:
                         seen.append(request.split(b"\r\n")[0])
 
     with socket.create_server(("127.0.0.1", 0)) as server:
-        thread = threading.Thread(target=answer, args=(server,))
+        thread = threading.Thread(target=response, args=(server,))
         thread.start()
         try:
             yield f"http://127.0.0.1:{server.getsockname()[1]}", seen

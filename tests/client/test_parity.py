@@ -126,7 +126,7 @@ def resource(request: pytest.FixtureRequest, api: Any) -> Iterator[Resource]:
     wait_until(lambda: resource.id not in {row["id"] for row in api.resources()})
 
 
-def refusal(call: Callable[..., object], *args: object, **kwargs: object) -> str:
+def rejection(call: Callable[..., object], *args: object, **kwargs: object) -> str:
     with pytest.raises(ClusterRefused) as raised:
         call(*args, **kwargs)
     return raised.value.reason
@@ -159,13 +159,13 @@ def test_watch_accepts_a_resource_for_its_id(api: Any, resource: Resource) -> No
 
 def test_changes_accept_a_resource_for_its_id(api: Any, resource: Resource) -> None:
     assert api.move(resource, "a") is None
-    assert refusal(api.send, resource, "x") == "no-send"
-    assert refusal(api.refresh, resource) == "no-refresh"
+    assert rejection(api.send, resource, "x") == "no-send"
+    assert rejection(api.refresh, resource) == "no-refresh"
     assert api.applied.remove(resource) == []
     assert api.pause(resource, "missing", reason="maintenance") == [resource.id]
     wait_until(lambda: api.why(resource)["state"] == "paused")
-    assert refusal(api.reconnect, resource) == "not-held"
-    assert refusal(api.force_release, resource, reason="stuck") == "stale"
+    assert rejection(api.reconnect, resource) == "not-held"
+    assert rejection(api.force_release, resource, reason="stuck") == "stale"
     assert api.resume(resource) == [resource.id]
     assert api.remove(resource, "missing") == [resource.id]
     assert api.get(resource) is None
@@ -187,12 +187,12 @@ def test_webhook_methods_read_their_argument_as_an_id(api: Any, resource: Resour
 def test_unknown_resources_and_nodes_are_not_found(api: Any) -> None:
     assert (api.get("missing"), api.history("missing")) == (None, [])
     assert {
-        refusal(api.why, "missing"),
-        refusal(api.move, "missing", "a"),
-        refusal(api.cordon, "missing"),
-        refusal(api.forget_node, "missing"),
-        refusal(api.plan, without="missing"),
-        refusal(api.voters.remove, "missing"),
+        rejection(api.why, "missing"),
+        rejection(api.move, "missing", "a"),
+        rejection(api.cordon, "missing"),
+        rejection(api.forget_node, "missing"),
+        rejection(api.plan, without="missing"),
+        rejection(api.voters.remove, "missing"),
     } == {"not-found"}
 
 
@@ -236,4 +236,4 @@ def test_settings_and_voters_are_read_and_changed(api: Any) -> None:
 
     assert api.settings.get() == {"lease_ttl": lease_ttl}
     assert api.voters.names() == ["a"]
-    assert refusal(api.voters.remove, "a") == "invalid"
+    assert rejection(api.voters.remove, "a") == "invalid"

@@ -21,10 +21,10 @@ from pydrm.core.commands.settings import Form
 from pydrm.core.decide.placement.placement import unfinished
 from pydrm.core.invariants import check
 from pydrm.core.machine import Outcome, apply
-from pydrm.core.state.answers import Answer, Done, Refused
 from pydrm.core.state.records.assignments import Assignment, Condition, Phase
 from pydrm.core.state.records.definitions import Definition
 from pydrm.core.state.records.settings import Settings
+from pydrm.core.state.responses import CommandResponse, Done, Rejected
 from pydrm.core.state.state import State
 from tests.core.build import LEASE_TTL_MS, VOTERS
 
@@ -81,7 +81,7 @@ class World:
         self.twin: State | None = None  # A replica that began from a picture of the state.
         self.processes: list[Process] = []
         self.eager: set[str] = set()  # Nodes whose processes open at once whatever they may.
-        self.answers: dict[RequestId, Answer] = {}
+        self.responses: dict[RequestId, CommandResponse] = {}
         self.wanted: dict[str, Definition] = {}  # What must be under management, by the answers that were given.
         self.overlapping: set[str] = set()  # Ids that have ever asked for overlap.
         self.forced: set[str] = set()  # Ids that have ever been taken by force.
@@ -103,15 +103,15 @@ class World:
         assert self.state.next_incarnation >= incarnation
         if outcome.changes == ():
             assert self.state.digest == before
-        if request.id is None or request.id not in self.answers:
-            self._note_wishes(request.command, outcome.answer)
+        if request.id is None or request.id not in self.responses:
+            self._record_wishes(request.command, outcome.response)
         self._check_repetition(request, outcome)
         self._check_wishes()
         self._tell_processes()
         return outcome
 
-    def _note_wishes(self, command: Command, answer: Answer) -> None:
-        if isinstance(answer, Refused):
+    def _record_wishes(self, command: Command, answer: CommandResponse) -> None:
+        if isinstance(answer, Rejected):
             return
         match command:
             case AddResources(definitions=definitions, if_absent=if_absent):
@@ -143,12 +143,15 @@ class World:
     def _check_repetition(self, request: Request, outcome: Outcome) -> None:
         if request.id is None:
             return
-        if request.id in self.answers:
+        if request.id in self.responses:
             assert outcome.changes == (), "a request took effect twice"
-            forgotten = isinstance(outcome.answer, Refused) and outcome.answer.reason.value in ("forgotten", "expired")
-            assert forgotten or outcome.answer == self.answers[request.id]
+            forgotten = isinstance(outcome.response, Rejected) and outcome.response.reason.value in (
+                "forgotten",
+                "expired",
+            )
+            assert forgotten or outcome.response == self.responses[request.id]
         else:
-            self.answers[request.id] = outcome.answer
+            self.responses[request.id] = outcome.response
 
     def _tell_processes(self) -> None:
         """Notify each process of the effects of an applied entry: its death, or new handles."""
@@ -198,7 +201,7 @@ class World:
         self.processes.append(Process(node, number, directory))
         command = Join(node, nonce, replaces, LEASE_TTL_MS, directory, protocol=self.protocol)
         outcome = self.apply(Request(command))
-        if outcome.answer != Done(number=number):
+        if outcome.response != Done(number=number):
             self.processes.pop()
         return outcome
 

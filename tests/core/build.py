@@ -44,12 +44,12 @@ from pydrm.core.invariants import check
 from pydrm.core.machine import Outcome, apply
 from pydrm.core.sections import Section
 from pydrm.core.snapshot import Head, Restoring, take
-from pydrm.core.state.answers import Answer, Done, Reason, Refused
 from pydrm.core.state.changes import AssignmentChanged
 from pydrm.core.state.records.assignments import Assignment, Condition, Holder, Phase
 from pydrm.core.state.records.budgets import Budget
 from pydrm.core.state.records.definitions import Definition, Record
 from pydrm.core.state.records.settings import Voter
+from pydrm.core.state.responses import CommandResponse, Done, Reason, Rejected
 from pydrm.core.state.state import State
 
 VOTERS = tuple(Voter(name, f"replica-{name}", f"{name}.example:7000") for name in "abcdef")
@@ -69,8 +69,8 @@ class Cluster:
             assert check(self.state) == []
         return outcome
 
-    def do(self, command: Command, id: RequestId | None = None) -> Answer:
-        return self.apply(command, id).answer
+    def do(self, command: Command, id: RequestId | None = None) -> CommandResponse:
+        return self.apply(command, id).response
 
     # --- what nodes do
 
@@ -131,12 +131,12 @@ class Cluster:
             GiveUp(claim.node, claim.incarnation, (Failure(resource, 0, claim.token, reason),), quarantine_ms)
         )
 
-    def save(self, resource: str, value: bytes, claim: Holder | None = None) -> Answer:
+    def save(self, resource: str, value: bytes, claim: Holder | None = None) -> CommandResponse:
         """The holder, or *claim*, saves a checkpoint."""
         claim = claim or self.claim(resource)
         return self.do(SaveCheckpoints(claim.node, claim.incarnation, (Save(resource, 0, claim.token, value),)))
 
-    def raise_watermark(self, node: str, until_us: int, incarnation: int | None = None) -> Answer:
+    def raise_watermark(self, node: str, until_us: int, incarnation: int | None = None) -> CommandResponse:
         """*node* reports that it may act on everything that is due by then, for all its resources."""
         return self.do(RaiseWatermark(node, incarnation or self.incarnation(node), until_us))
 
@@ -149,7 +149,7 @@ class Cluster:
         checkpoint = self.state.checkpoints.get((resource, 0))
         return checkpoint.value if checkpoint is not None else None
 
-    def limit(self, group: str, **limits: float) -> Answer:
+    def limit(self, group: str, **limits: float) -> CommandResponse:
         return self.do(SetBudget(group, **limits))
 
     def take(self, *resources: str, group: str = "g", claim: Holder | None = None, opened: bool = False) -> list[str]:
@@ -158,24 +158,24 @@ class Cluster:
         for resource in resources:
             who = claim or self.claim(resource)
             takes = (Take(resource, 0, who.token, group, opened),)
-            answer = self.do(TakePermits(who.node, who.incarnation, takes))
-            if isinstance(answer, Done) and not answer.missing:
+            response = self.do(TakePermits(who.node, who.incarnation, takes))
+            if isinstance(response, Done) and not response.missing:
                 got.append(resource)
         return got
 
-    def give_back(self, resource: str) -> Answer:
+    def give_back(self, resource: str) -> CommandResponse:
         claim = self.claim(resource)
         return self.do(
             ReturnPermits(claim.node, claim.incarnation, (Return(resource, 0, claim.token, claim.permitted),))
         )
 
-    def start_cooldown(self, group: str, duration_ms: int, *, node: str = "a") -> Answer:
+    def start_cooldown(self, group: str, duration_ms: int, *, node: str = "a") -> CommandResponse:
         return self.do(HoldBack(node, self.incarnation(node), group, duration_ms, "429"))
 
-    def end_cooldown(self, group: str, number: int) -> Answer:
+    def end_cooldown(self, group: str, number: int) -> CommandResponse:
         return self.do(EndHoldback(group, number))
 
-    def end_hour(self, group: str) -> Answer:
+    def end_hour(self, group: str) -> CommandResponse:
         return self.do(EndHour(group, self.state.budgets[group].hour))
 
     def budget(self, group: str = "g") -> Budget:
@@ -324,11 +324,11 @@ def called(machine: Cluster, command: Command) -> list[str]:
     return names
 
 
-def refused(outcome: Outcome) -> Reason | None:
+def rejected(outcome: Outcome) -> Reason | None:
     """Return the reason for a rejection, or None. A rejected command must not have changed anything."""
-    if isinstance(outcome.answer, Refused):
+    if isinstance(outcome.response, Rejected):
         assert outcome.changes == ()
-        return outcome.answer.reason
+        return outcome.response.reason
     return None
 
 

@@ -112,10 +112,10 @@ from pydrm.engine.links.frames import (
     NoticeOffer,
     Ping,
     PreVote,
-    PreVoteAnswer,
+    PreVoteResponse,
     Probe,
-    ProbeAnswer,
-    Refusal,
+    ProbeResponse,
+    Rejection,
     ReplicaStatus,
     RequestVote,
     RpcChunk,
@@ -246,7 +246,7 @@ NUMBERS = {
 STATUS = ReplicaStatus("orders", "a", "replica-a", "voter", "a:7000", voters=(Voter("a", "replica-a"),), log_end=(2, 9))
 FRAMES: list[Frame] = [
     Probe(STATUS, ClusterSpec("orders-2", STATUS.voters, ("orders-1",), recovers=True), commit=True),
-    ProbeAnswer(STATUS, "it has quorum"),
+    ProbeResponse(STATUS, "it has quorum"),
     Hello(
         3,
         "orders",
@@ -262,7 +262,7 @@ FRAMES: list[Frame] = [
         7,
         2,
     ),
-    Refusal("no"),
+    Rejection("no"),
     Ping(),
     RequestVote(4, 100, 3),
     Vote(4),
@@ -270,7 +270,7 @@ FRAMES: list[Frame] = [
     NextIndex(4, 102, True, False),
     Forward(b"\x00command"),
     PreVote(4, 100, 3),
-    PreVoteAnswer(4, True, 3),
+    PreVoteResponse(4, True, 3),
     SnapshotOffer(4, 100, 3, 1000),
     SnapshotWant(4, 100, 500),
     SnapshotPiece(4, 100, 500, b"piece"),
@@ -536,9 +536,9 @@ def test_a_definition_that_is_too_large_names_its_largest_field():
     """It is the first one to examine."""
     resource = Resource("x", kind="custom", small="a", large="b" * FIELDS_BYTES_MAX, middle="c" * 100)
 
-    with pytest.raises(InvalidResource, match=f"more than {FIELDS_BYTES_MAX}; this is the largest") as refusal:
+    with pytest.raises(InvalidResource, match=f"more than {FIELDS_BYTES_MAX}; this is the largest") as rejection:
         definition_of(resource)
-    assert (refusal.value.resource, refusal.value.field) == ("x", "large")
+    assert (rejection.value.resource, rejection.value.field) == ("x", "large")
 
 
 def test_a_definition_of_the_largest_size_is_kept():

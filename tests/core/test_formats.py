@@ -19,8 +19,8 @@ from pydrm.core.commands.request import Command, RequestId
 from pydrm.core.commands.resources import AddResources, ForceRelease, PauseResources, RemoveResources, ResumeResources
 from pydrm.core.sections import Section
 from pydrm.core.snapshot import take
-from pydrm.core.state.answers import Refused
 from pydrm.core.state.records.definitions import Definition
+from pydrm.core.state.responses import Rejected
 from tests.core.build import Cluster, add, define, opening_at_b, remove
 
 # Those of protocol 1. `test_history` and `test_cordons` look at the others.
@@ -109,7 +109,7 @@ def test_expected_rejections_in_the_fixed_log_are_rejected():
     """An accepted command would not pin the rejection text."""
     built = machine()
 
-    assert all(isinstance(built.state.sessions.answer(("a", 1), n), Refused) for n in range(1, len(REFUSED) + 1))
+    assert all(isinstance(built.state.sessions.response_to(("a", 1), n), Rejected) for n in range(1, len(REFUSED) + 1))
 
 
 @pytest.mark.parametrize("section", SECTIONS)

@@ -127,12 +127,12 @@ def test_restored_state_reassigns_resources_of_dead_incarnations():
 
 WRONG: dict[str, tuple[Callable[[Chunks], object], str]] = {
     "a record missing": (lambda c: c[Section.RECORDS].pop(), "is assigned and not defined"),
-    "an answer missing": (lambda c: c[Section.ANSWERS].pop(), "answers were read"),
+    "an answer missing": (lambda c: c[Section.RESPONSES].pop(), "answers were read"),
     "a node twice": (lambda c: c[Section.NODES].append(c[Section.NODES][0]), "node a occurs twice"),
     "a record twice": (lambda c: c[Section.RECORDS].append(c[Section.RECORDS][0]), "occurs twice"),
     "an assignment twice": (lambda c: c[Section.ASSIGNMENTS].append(c[Section.ASSIGNMENTS][0]), "occurs twice"),
     "a floor twice": (lambda c: c[Section.FLOORS].append(c[Section.FLOORS][0]), "the floor of"),
-    "an answer twice": (lambda c: c[Section.ANSWERS].append(c[Section.ANSWERS][0]), "the result of request"),
+    "an answer twice": (lambda c: c[Section.RESPONSES].append(c[Section.RESPONSES][0]), "the result of request"),
     "an audit entry twice": (lambda c: c[Section.AUDIT].append(c[Section.AUDIT][0]), "audit entry 1"),
     "a budget twice": (lambda c: c[Section.BUDGETS].append(c[Section.BUDGETS][0]), "the budget of"),
     "an assignment of nothing": (

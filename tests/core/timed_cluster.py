@@ -8,7 +8,7 @@ from pydrm.core.commands.nodes import Even, Renew
 from pydrm.core.commands.settings import RaiseProtocol
 from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.core.machine import Outcome
-from pydrm.core.state.answers import Done
+from pydrm.core.state.responses import Done
 from tests.core.build import LEASE_TTL_MS, VOTERS, Cluster, add, cluster, join, numbered
 
 __all__ = ["TimedCluster", "timed_cluster"]

@@ -33,14 +33,14 @@ def commands() -> Iterator[tuple[str, str]]:
 def test_every_documented_command_parses() -> None:
     """In a sentence its arguments may be left out."""
     found = list(commands())
-    refused = {(place, command): said for place, command in found if (said := refusal(command))}
+    refused = {(place, command): said for place, command in found if (said := rejection(command))}
 
     assert len(found) > 100
     left_out = ("arguments are required", "expected one argument")
     assert {call: said for call, said in refused.items() if not any(text in said for text in left_out)} == {}
 
 
-def refusal(command: str) -> str:
+def rejection(command: str) -> str:
     """Return the usage error of `pydrm` for these arguments, or "" if they are valid."""
     # In a table: `[--id ID]`, `WEBHOOK ...`, `bash|zsh`.
     words = shlex.split(re.sub(r"[][]|\.\.\.|\\?\|\S+", "", command.replace("--replicas N", "--replicas 3")))

@@ -18,7 +18,7 @@ from tests.waiting import until
 
 
 def test_responses_reach_their_callers_in_any_order() -> None:
-    async def answer(request: web.Request) -> web.StreamResponse:
+    async def response(request: web.Request) -> web.StreamResponse:
         socket = web.WebSocketResponse()
         await socket.prepare(request)
         requests = []
@@ -32,7 +32,7 @@ def test_responses_reach_their_callers_in_any_order() -> None:
         return socket
 
     async def scenario() -> None:
-        async with recipe("responses", answer, uuid=uuid) as page:
+        async with recipe("responses", response, uuid=uuid) as page:
             drm = page["drm"]
             await drm.add(Websocket("feed", url=page["url"], on_message="responses", decode="json"))
             await until(lambda: drm.resources()[0]["state"] == "open")

@@ -64,12 +64,12 @@ def subscriptions(symbols: str) -> list[dict[str, str]]:
 def test_fallback_endpoint_is_used_after_a_failure() -> None:
     server, paths = Server(), []
 
-    async def answer(request: web.Request) -> web.StreamResponse:
+    async def response(request: web.Request) -> web.StreamResponse:
         paths.append(request.path)
         return web.Response(status=500) if request.path == "/primary" else await server.answer(request)
 
     async def scenario() -> None:
-        async with recipe("fallback", answer) as page:
+        async with recipe("fallback", response) as page:
             await page["drm"].add(Websocket("feed", url=page["url"], on_connect="fallback"))
             await until(lambda: server.received)
 
@@ -145,9 +145,9 @@ def test_unwritten_batch_is_received_again(kind: str) -> None:
         saved.extend(batch)
 
     async def scenario() -> None:
-        answer = stream if kind == "http_stream" else Server(lambda request: after(request.query["after"])).answer
+        reply = stream if kind == "http_stream" else Server(lambda request: after(request.query["after"])).answer
         load = AsyncMock(side_effect=lambda id: saved[-1]["seq"])
-        async with recipe("batch", answer, load_position=load, save_batch=save_batch) as page:
+        async with recipe("batch", reply, load_position=load, save_batch=save_batch) as page:
             fields: dict[str, Any] = {"decode": "json", "on_connect": "batch", "on_message": "batch"}
             await page["drm"].add(
                 HttpStream("feed", url=page["http_url"], **fields)
@@ -165,7 +165,7 @@ def test_unwritten_batch_is_received_again(kind: str) -> None:
 def test_large_cursor_is_sent_in_the_body_and_survives_a_failure() -> None:
     cursors, items, statuses = [""], [], [200, 500, 200, 200]
 
-    async def answer(request: web.Request) -> web.StreamResponse:
+    async def response(request: web.Request) -> web.StreamResponse:
         number = len((await request.json())["cursor"]) // 5000 + 1
         page = {"items": [number], "cursor": "x" * 5000 * number, "has_more": number < 3}
         return web.json_response(page, status=statuses.pop(0))
@@ -176,7 +176,7 @@ def test_large_cursor_is_sent_in_the_body_and_survives_a_failure() -> None:
 
     async def scenario() -> None:
         load = AsyncMock(side_effect=lambda id: cursors[-1])
-        async with recipe("changes", answer, load_cursor=load, save_page=save_page) as page:
+        async with recipe("changes", response, load_cursor=load, save_page=save_page) as page:
             await page["drm"].add(Resource("feed", kind="changes", url=page["http_url"]))
             await until(lambda: len(items) == 3)
 
@@ -233,14 +233,14 @@ def test_failing_customer_is_mailed_once_across_a_deploy_and_not_for_a_fault_of_
         enough = rounds + 3
         await until(lambda: rounds >= enough)
 
-    async def answer(request: web.Request) -> web.StreamResponse:
+    async def response(request: web.Request) -> web.StreamResponse:
         requests.append(request.path)
         return web.Response(status=500)
 
     async def scenario() -> None:
         nonlocal later_s
         async with site() as server:
-            server.answer, url = answer, server.url.replace("http", "ws")
+            server.answer, url = response, server.url.replace("http", "ws")
             async with deploy() as drm:
                 links = Websocket("ann", url=url), Websocket("bob", url=url, on_connect="credentials")
                 await drm.add(*links, Resource("mailer", kind="mailer"))

@@ -119,7 +119,7 @@ class _File:
         """Record the call. All written data is durable anyway."""
         self._disk.written_again.append((self._file, start))
 
-    def cut(self, size: int) -> None:
+    def truncate(self, size: int) -> None:
         self._disk.files[self._file] = self.read()[:size]
 
     def append(self, data: bytes) -> None:

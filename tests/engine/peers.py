@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from pydrm.engine import Security
-from pydrm.engine.links.frames import Frame, Probe, ProbeAnswer, Vote
+from pydrm.engine.links.frames import Frame, Probe, ProbeResponse, Vote
 from pydrm.engine.links.transport import Transport
 from pydrm.system.clock import SystemClock
 from tests.engine.raw_peers import Addresses, hello
@@ -32,7 +32,7 @@ class Peer:
         dials: str,
         *,
         security: Security | None = None,
-        probed: Callable[[Probe], ProbeAnswer] | None = None,
+        probed: Callable[[Probe], ProbeResponse] | None = None,
         **fields: object,
     ) -> None:
         self.hello = hello(name, address=addresses[name], **fields)

@@ -93,7 +93,7 @@ class Member:
         assert self.raft is not None
         return self.raft
 
-    def _note_voters(self, command: bytes) -> None:
+    def _record_voters(self, command: bytes) -> None:
         """Apply a voter change. One that names another revision than the current one does nothing."""
         if changes_voters(command) and f"revision {self.revision} ".encode() in command:
             name, goes = voter_to_change(command)
@@ -104,7 +104,7 @@ class Member:
         self.applied = list(applied)
         self.voters, self.revision = sorted(self._world.first_voters), 1
         for _, command in self.applied:
-            self._note_voters(command)
+            self._record_voters(command)
 
     def start(self) -> None:
         newest = self.snapshots[-1] if self.snapshots else None
@@ -153,7 +153,7 @@ class Member:
             self.journal.free(self.snapshots[0].index)
 
     def _offered(self, leader: str, offer: SnapshotOffer) -> None:
-        if not self.running.note_leader(leader, offer.term):
+        if not self.running.record_leader(leader, offer.term):
             return
         if not self.running.holds(offer.index, offer.index_term):
             found = [s for s in self._world.members[leader].snapshots if s.index == offer.index]
@@ -237,7 +237,7 @@ class Member:
     def _apply(self, command: bytes, index: int) -> None:
         self._world.clock.seconds += self.apply_s
         self.applied.append((index, command))
-        self._note_voters(command)
+        self._record_voters(command)
         self._world.check(self.name, index, command)
 
 

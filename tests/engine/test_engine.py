@@ -26,8 +26,8 @@ from pydrm.core.commands.request import Request
 from pydrm.core.commands.resources import AddResources, RemoveResources
 from pydrm.core.commands.settings import Form
 from pydrm.core.machine import Outcome
-from pydrm.core.state.answers import Answer, Done, Reason, Refused
 from pydrm.core.state.records.definitions import Definition
+from pydrm.core.state.responses import CommandResponse, Done, Reason, Rejected
 from pydrm.core.state.state import State
 from pydrm.engine import REQUEST_BYTES_MAX, Engine, EngineConfig, EngineStatus, Membership, Port, RaftStatus, SystemHost
 from pydrm.engine.applier import Applier
@@ -40,7 +40,7 @@ from pydrm.engine.links.frames import (
     Hello,
     NextIndex,
     PreVote,
-    PreVoteAnswer,
+    PreVoteResponse,
     RequestVote,
     Vote,
 )
@@ -74,7 +74,7 @@ class Member:
         self.restored_count = 0
         self.stopped_while_locked: bool | None = None
         self._nonce = ""
-        self._asked_at = float("-inf")
+        self._requested_at = float("-inf")
 
     def formed(self, port: Port, membership: Membership) -> None:
         self._port = port
@@ -85,9 +85,9 @@ class Member:
         assert threading.get_ident() == self.thread
         self.applied_at.append(now)
         command = request.command
-        if isinstance(command, Join) and command.nonce == self._nonce and isinstance(outcome.answer, Done):
-            self._port.propose_as((self.name, outcome.answer.number))
-            self._asked_at = float("inf")
+        if isinstance(command, Join) and command.nonce == self._nonce and isinstance(outcome.response, Done):
+            self._port.propose_as((self.name, outcome.response.number))
+            self._requested_at = float("inf")
 
     def restored(self, now: float) -> None:
         self.restored_count += 1
@@ -95,9 +95,9 @@ class Member:
     def tick(self, now: float, status: RaftStatus) -> None:
         if self.bug is not None:
             raise self.bug
-        if status.leader is None or now - self._asked_at < _AGAIN_S:
+        if status.leader is None or now - self._requested_at < _AGAIN_S:
             return
-        self._asked_at = now
+        self._requested_at = now
         if self._port.state.settings is None:
             if status.leads_since is not None:
                 self._port.submit(Form(self._membership.cluster_id, self._membership.voters, LEASE_TTL_MS))
@@ -175,7 +175,7 @@ class Node:
     def records(self) -> set[str]:
         return set(self.engine.state.records)
 
-    async def add(self, *ids: str, size: int = 10, timeout: float = PATIENCE_S) -> Answer:
+    async def add(self, *ids: str, size: int = 10, timeout: float = PATIENCE_S) -> CommandResponse:
         return await self.engine.propose(add(*ids, size=size), timeout=timeout)
 
 
@@ -230,13 +230,13 @@ async def test_single_in_memory_node_executes_requests(addresses: Addresses):
     """It needs no disk, no port and no peers."""
     node = Node("a", addresses, "", None)
     await node.engine.start()
-    answers = [
+    responses = [
         await node.add("x", "y"),
         await node.add("x"),
         await node.engine.propose(remove("x"), timeout=PATIENCE_S),
     ]
 
-    assert answers == [Done(created=2), Done(unchanged=1), Done(removed=1)]
+    assert responses == [Done(created=2), Done(unchanged=1), Done(removed=1)]
     assert node.records == {"x", "y"}
     await until(lambda: node.status.leader == "a" and node.status.has_majority)
     assert node.status.formed
@@ -286,11 +286,11 @@ async def test_concurrent_requests_all_complete(addresses: Addresses):
     node = Node("a", addresses, "", None)
     await node.engine.start()
     requests = [node.add(f"r{number}") for number in range(300)]
-    answers = await asyncio.gather(*requests, node.add("r0", "r0"), node.add("new", "r1"))
+    responses = await asyncio.gather(*requests, node.add("r0", "r0"), node.add("new", "r1"))
     await node.engine.stop()
 
-    assert answers[:300] == [Done(created=1)] * 300
-    assert answers[301] == Done(created=1, unchanged=1)
+    assert responses[:300] == [Done(created=1)] * 300
+    assert responses[301] == Done(created=1, unchanged=1)
 
 
 @on_a_loop
@@ -300,11 +300,11 @@ async def test_concurrent_small_and_large_requests_complete(addresses: Addresses
     await node.engine.start()
     large = add(*(f"large {number}" for number in range(8)), size=65_000)
     requests = [add("small", size=30_000), large, add("another"), add("third", size=30_000), add("fourth", size=30_000)]
-    answers = await asyncio.gather(*(node.engine.propose(request, timeout=PATIENCE_S) for request in requests))
+    responses = await asyncio.gather(*(node.engine.propose(request, timeout=PATIENCE_S) for request in requests))
     await node.engine.stop()
 
     assert len(encode_request(Request(large))) > REQUEST_BYTES_MAX - 5000
-    assert [answer.created for answer in answers] == [1, 8, 1, 1, 1]
+    assert [response.created for response in responses] == [1, 8, 1, 1, 1]
     assert node.failures == []
 
 
@@ -313,11 +313,11 @@ async def test_oversized_request_is_rejected(addresses: Addresses):
     """It is rejected before anything is sent. The caller must split it."""
     node = Node("a", addresses, "", None)
     await node.engine.start()
-    with pytest.raises(ClusterRefused, match=f"exceeds the limit of {REQUEST_BYTES_MAX}") as refusal:
+    with pytest.raises(ClusterRefused, match=f"exceeds the limit of {REQUEST_BYTES_MAX}") as rejection:
         await node.engine.propose(add(*(f"{number}" for number in range(9)), size=65_000), timeout=PATIENCE_S)
     await node.engine.stop()
 
-    assert refusal.value.reason == "too-large"
+    assert rejection.value.reason == "too-large"
     assert node.records == set()
 
 
@@ -331,12 +331,12 @@ async def test_command_above_the_active_protocol_is_rejected_unsent(
     await node.engine.start()
     await node.add("x")
     applied = len(node.member.applied_at)
-    answer = await node.engine.propose(RemoveResources(("x",)), timeout=PATIENCE_S)
+    response = await node.engine.propose(RemoveResources(("x",)), timeout=PATIENCE_S)
     await node.engine.stop()
 
-    assert isinstance(answer, Refused)
-    assert answer.reason is Reason.UNSUPPORTED
-    assert "RemoveResources needs protocol 2, " in answer.detail
+    assert isinstance(response, Rejected)
+    assert response.reason is Reason.UNSUPPORTED
+    assert "RemoveResources needs protocol 2, " in response.detail
     assert len(node.member.applied_at) == applied
     assert node.records == {"x"}
 
@@ -420,7 +420,7 @@ async def test_failed_start_reports_the_cause_and_cleans_up(addresses: Addresses
         await same_directory.engine.start()
     await same_directory.engine.stop()
     same_port = Node("a", addresses, "ab", tmp_path / "two")
-    with pytest.raises(ConfigurationError, match="cannot listen on") as refusal:
+    with pytest.raises(ConfigurationError, match="cannot listen on") as rejection:
         await same_port.engine.start()
     await first.engine.stop()
     await same_port.engine.stop()
@@ -428,7 +428,7 @@ async def test_failed_start_reports_the_cause_and_cleans_up(addresses: Addresses
     again = Node("a", addresses, "ab", tmp_path / "two")
     await again.engine.start()
     await again.engine.stop()
-    assert refusal.value.field == "bind"
+    assert rejection.value.field == "bind"
     assert first.failures + same_directory.failures + same_port.failures == []
 
 
@@ -459,8 +459,8 @@ async def test_three_nodes_agree_then_lose_one_then_lose_quorum(addresses: Addre
     """
     async with scenario(addresses, tmp_path, "abc") as it:
         a, b, c = await it.start("a", "b", "c")
-        answers = await asyncio.gather(a.add("from a"), b.add("from b"), c.add("from c"))
-        assert answers == [Done(created=1)] * 3
+        responses = await asyncio.gather(a.add("from a"), b.add("from b"), c.add("from c"))
+        assert responses == [Done(created=1)] * 3
         assert all(f"from {node.name}" in node.records for node in (a, b, c))
         await it.agree("a", "b", "c")
         assert len({node.status.leader for node in (a, b, c)}) == 1
@@ -534,7 +534,7 @@ async def test_single_voter_adding_a_second_one_replies_only_after_its_sync(
         b = it.nodes["b"] = Node("b", addresses, "ab", tmp_path / "b")
         await b.engine.start()
         await until(lambda: b.records == {"first"})
-        change = await a.engine._ask(lambda replica: replica.addition("b"))
+        change = await a.engine._query(lambda replica: replica.addition("b"))
         assert change is not None
         monkeypatch.setattr(Journal, "write", slow)
 
@@ -676,18 +676,18 @@ async def test_a_leader_sends_the_commit_index_before_it_applies(
     known: list[bool] = []
     send, apply = Transport.send, Applier.apply
 
-    def noted_send(self: Transport, peer: str, frame: object) -> None:
+    def recording_send(self: Transport, peer: str, frame: object) -> None:
         if isinstance(frame, Append):
             sent[threading.get_ident()] = frame.commit_index
         send(self, peer, frame)
 
-    def noted_apply(self: Applier, entry: bytes, index: int) -> None:
+    def recording_apply(self: Applier, entry: bytes, index: int) -> None:
         if b"watched" in entry and threading.get_ident() in sent:
             known.append(sent[threading.get_ident()] >= index)
         apply(self, entry, index)
 
-    monkeypatch.setattr(Transport, "send", noted_send)
-    monkeypatch.setattr(Applier, "apply", noted_apply)
+    monkeypatch.setattr(Transport, "send", recording_send)
+    monkeypatch.setattr(Applier, "apply", recording_apply)
     async with scenario(addresses, tmp_path, "ab") as it:
         a, _ = await it.start("a", "b")
         await a.add("watched")
@@ -709,7 +709,7 @@ async def follow(b: RawPeer) -> None:
                 case Hello(cluster_id=cluster_id, members=members) if cluster_id:
                     b.send(hello("b", voters=("a", "b"), cluster_id=cluster_id, members=members))
                 case PreVote(term=term):
-                    b.send(PreVoteAnswer(term, granted=True))
+                    b.send(PreVoteResponse(term, granted=True))
                 case RequestVote(term=term):
                     b.send(Vote(term))
                 case Append(term=term, previous_index=previous, entries=entries):

@@ -73,7 +73,7 @@ class Scenario:
     def _opened(self) -> Journal:
         return open_journal(DATA, self.memory, begun=False, base=None)
 
-    def note(self) -> None:
+    def record(self) -> None:
         self.journal.add(b"entry", len(self.journal) + 1, 1)
 
     def write(self) -> None:
@@ -111,7 +111,7 @@ async def test_message_without_unsynced_changes_is_sent_immediately():
 async def test_message_waits_for_earlier_changes_to_sync():
     """It may say "I have this entry" or "you have my vote"."""
     scenario = Scenario()
-    scenario.note()
+    scenario.record()
 
     scenario.put(1)
     before = list(scenario.left)
@@ -126,7 +126,7 @@ async def test_message_waits_for_earlier_changes_to_sync():
 async def test_a_command_for_the_leader_does_not_wait_for_the_disk():
     """It says nothing of this node's log, and may be the renewal of its lease."""
     scenario = Scenario()
-    scenario.note()
+    scenario.record()
 
     scenario.outbox.put([("a", Forward(b"renewal"))])
 
@@ -142,9 +142,9 @@ def test_durable_part_is_sent_without_waiting():
     scenario.journal.setCurrentTerm(1, "b")
     in_a_new_term = true_already(append, scenario.journal)
     scenario.write()
-    scenario.note()
+    scenario.record()
     scenario.write()
-    scenario.note()
+    scenario.record()
 
     assert in_a_new_term is None
     assert true_already(append, scenario.journal) is append
@@ -156,13 +156,13 @@ def test_truncated_log_is_durable_up_to_the_truncation_point():
     """Also if it is as long as before, and while the former entries are still being written."""
     scenario = Scenario()
     for _ in range(3):
-        scenario.note()
+        scenario.record()
     scenario.write()
     under_way = scenario.journal.take_batch()
 
     scenario.journal.deleteEntriesFrom(1)
-    scenario.note()
-    scenario.note()
+    scenario.record()
+    scenario.record()
     before = scenario.journal.on_disk
     scenario.journal.write(under_way)
     scenario.journal.written()
@@ -176,10 +176,10 @@ def test_truncated_log_is_durable_up_to_the_truncation_point():
 async def test_messages_queued_during_a_sync_are_sent_after_the_next_one():
     """This is the group commit: one sync for all of them."""
     scenario = Scenario()
-    scenario.note()
+    scenario.record()
     scenario.put(1)
     for number in (2, 3, 4):
-        scenario.note()
+        scenario.record()
         scenario.put(number)
 
     under_way = len(scenario.disk.waiting)
@@ -197,7 +197,7 @@ async def test_messages_queued_during_a_sync_are_sent_after_the_next_one():
 async def test_a_message_does_not_overtake_one_that_waits():
     """PySyncObj relies on message order, even for messages without unsynced changes."""
     scenario = Scenario()
-    scenario.note()
+    scenario.record()
     scenario.put(1)
 
     scenario.put(2)
@@ -212,9 +212,9 @@ async def test_a_message_does_not_overtake_one_that_waits():
 async def test_changes_without_messages_are_written_too():
     """A single node has no messages to send, but needs its log on disk."""
     scenario = Scenario()
-    scenario.note()
+    scenario.record()
     scenario.put()
-    scenario.note()
+    scenario.record()
 
     await scenario.disk.catches_up()
     await scenario.disk.catches_up()
@@ -227,7 +227,7 @@ async def test_reports_whether_a_sync_is_in_progress():
     """On a single node, the next tick waits for the sync."""
     scenario = Scenario()
     before = scenario.outbox.syncing
-    scenario.note()
+    scenario.record()
     scenario.put(1)
     during = scenario.outbox.syncing
 
@@ -241,15 +241,15 @@ async def test_nothing_is_sent_or_written_after_a_failure():
     """It is unknown what a failed sync has left on the disk. The failure is reported once."""
     scenario = Scenario()
     scenario.memory.fails_after = 10
-    scenario.note()
+    scenario.record()
     scenario.put(1)
-    scenario.note()
+    scenario.record()
     scenario.put(2)
 
     await scenario.disk.catches_up()
     scenario.memory.fails_after = None
     scenario.put(3)
-    scenario.note()
+    scenario.record()
     scenario.put(4)
 
     assert [str(failure) for failure in scenario.failures] == ["[Errno 28] No space left on device"]
@@ -266,12 +266,12 @@ async def test_any_write_error_is_a_failure(step: str, monkeypatch: pytest.Monke
         raise MemoryError
 
     monkeypatch.setattr(scenario.journal, step, run_out)
-    scenario.note()
+    scenario.record()
     scenario.put(1)
     if scenario.disk.waiting:
         await scenario.disk.catches_up()
     monkeypatch.undo()
-    scenario.note()
+    scenario.record()
     scenario.put(2)
 
     assert [type(failure) for failure in scenario.failures] == [MemoryError]
@@ -282,7 +282,7 @@ async def test_any_write_error_is_a_failure(step: str, monkeypatch: pytest.Monke
 async def test_nothing_is_sent_after_close():
     """A write in progress completes without effect."""
     scenario = Scenario()
-    scenario.note()
+    scenario.record()
     scenario.put(1)
 
     scenario.outbox.close()

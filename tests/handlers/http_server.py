@@ -68,15 +68,15 @@ def says(body: bytes, status: int = 200, **headers: str) -> Answer:
     """Return a fixed response. An underscore in a header name stands for a hyphen."""
     named = {name.replace("_", "-"): value for name, value in headers.items()}
 
-    async def answer(request: web.Request) -> web.StreamResponse:
+    async def response(request: web.Request) -> web.StreamResponse:
         return web.Response(body=body, status=status, headers=named)
 
-    return answer
+    return response
 
 
 def says_late(seconds: float) -> Answer:
-    async def answer(request: web.Request) -> web.StreamResponse:
+    async def response(request: web.Request) -> web.StreamResponse:
         await asyncio.sleep(seconds)
         return web.Response(body=b"late")
 
-    return answer
+    return response

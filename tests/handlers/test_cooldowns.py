@@ -73,7 +73,7 @@ class Budget:
     def succeeded(self) -> None:
         pass
 
-    def answered(self) -> None:
+    def record_healthy(self) -> None:
         pass
 
 
@@ -343,15 +343,15 @@ def websockets(at: Exchange, count: int) -> list[Resource]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "refusal",
+    "rejection",
     [{"status": 429}, {"status": 503}, {"code": 1013}, {"code": 1008, "reason": b"Too many connections from your IP"}],
 )
-def test_rate_limited_websockets_cause_no_reconnect_storm(refusal: dict[str, Any]) -> None:
+def test_rate_limited_websockets_cause_no_reconnect_storm(rejection: dict[str, Any]) -> None:
     """Each is rejected at most once. Then one at a time retries, with backoff, until it is accepted."""
 
     async def scenario() -> None:
         async with exchange() as at, ResourceManager(cluster="orders", node="a") as drm:
-            for name, value in refusal.items():
+            for name, value in rejection.items():
                 setattr(at, name, value)
             await drm.add(*websockets(at, 100))
             await asyncio.sleep(5)

@@ -44,18 +44,18 @@ class Hooks:
         self.left = {"open": open_failures, "close": close_failures, "close_failed": close_failed_failures}
 
     async def open(self, hold: Hold) -> None:
-        self._note("open", hold.token)
+        self._record("open", hold.token)
 
     async def close(self, hold: Hold) -> None:
-        self._note("close", hold.token)
+        self._record("close", hold.token)
 
     async def open_failed(self, hold: Hold, error: Exception) -> None:
-        self._note("open_failed", hold.token, str(error))
+        self._record("open_failed", hold.token, str(error))
 
     async def close_failed(self, hold: Hold, error: Exception) -> None:
-        self._note("close_failed", hold.token, str(error))
+        self._record("close_failed", hold.token, str(error))
 
-    def _note(self, what: str, *details: Any) -> None:
+    def _record(self, what: str, *details: Any) -> None:
         self.diary.append((what, *details))
         if self.left.get(what, 0):
             self.left[what] -= 1

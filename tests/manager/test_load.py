@@ -46,8 +46,8 @@ def test_the_admin_port_is_open_from_the_start_of_the_node_to_its_end():
     async def program(port: int) -> None:
         url = f"http://127.0.0.1:{port}/v1/status"
         async with ResourceManager.load(cluster="orders", node="a", admin=f"127.0.0.1:{port}"):
-            answer = await asyncio.to_thread(urllib.request.urlopen, url, timeout=30)
-            assert b'"node":"a"' in answer.read()
+            response = await asyncio.to_thread(urllib.request.urlopen, url, timeout=30)
+            assert b'"node":"a"' in response.read()
         with pytest.raises(urllib.error.URLError):
             await asyncio.to_thread(urllib.request.urlopen, url, timeout=30)
 

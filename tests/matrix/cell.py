@@ -224,7 +224,7 @@ class Cell(logging.Handler):
                 await asyncio.sleep(0.01)
             call.is_cancelled = has_left()
 
-    def note_request(self):
+    def record_request(self):
         """Count a run of a custom handler or a fetch, as a server would."""
         self.server.requests.append(self.clock.now())
 

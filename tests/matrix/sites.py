@@ -56,7 +56,7 @@ def handler(drm, code, cell, method=None):
     """A function handler that calls *code* while it opens, or passes it to a *method* of its hold."""
 
     def begin(hold):
-        cell.note_request()
+        cell.record_request()
         if method:
             getattr(hold, method)(code)
 
@@ -90,7 +90,7 @@ def hold_method(name):
 def class_method(name):
     def register(drm, code, cell):
         async def open(self, hold):
-            cell.note_request()
+            cell.record_request()
 
         methods = {"open": open, "close": _nothing, "close_failed": _nothing, name: code}
         drm.handler("custom", type("Handler", (), methods), guarded=True)
@@ -102,7 +102,7 @@ def class_method(name):
 def source_method(name):
     def register(drm, code, cell):
         async def fetch_resources(self):
-            cell.note_request()
+            cell.record_request()
 
         drm.source("plugin", type("Source", (), {"fetch_resources": fetch_resources, name: code}))
         return {"allow_empty": True}

@@ -7,7 +7,7 @@ from pydrm.monitoring.meters import Meter, Timeline
 
 def steady(meter: Meter, rate: int, start: int, end: int) -> None:
     for number in range(start * rate, end * rate):
-        meter.note(number / rate)
+        meter.record(number / rate)
 
 
 @pytest.mark.parametrize("seconds", [2, 7, 10, 14, 61])
@@ -22,10 +22,10 @@ def test_a_steady_rate_is_reported_from_the_start(seconds: int) -> None:
 
 def test_the_rate_is_0_after_ten_silent_seconds_and_an_old_burst_does_not_return() -> None:
     meter = Meter()
-    meter.note(1000, 500)
+    meter.record(1000, 500)
 
     rates = [meter.rate(now) for now in (1005, 1009.9, 1010)]
-    meter.note(1022)
+    meter.record(1022)
 
     assert rates == pytest.approx([100, 500 / 9.9, 0])
     assert (meter.rate(1025), meter.last_at) == (0.2, 1022)
@@ -35,9 +35,9 @@ def test_the_timeline_sums_all_meters_and_keeps_five_minutes() -> None:
     timeline = Timeline()
     first, second = Meter(timeline), Meter(timeline)
     for now in range(1000, 1400):
-        first.note(now, 3)
+        first.record(now, 3)
         if now >= 1350:
-            second.note(now)
+            second.record(now)
 
     assert timeline.rate(1400) == 4
     assert timeline.rates(1400) == [3] * 50 + [4] * 10

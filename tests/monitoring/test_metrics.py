@@ -75,20 +75,20 @@ def test_node_exports_resource_and_health_metrics():
 
 def test_component_metrics_are_exported_without_per_resource_labels(tmp_path: Path):
     drm = ResourceManager(cluster="orders", node="a", data_dir=tmp_path)
-    answers = cycle(
+    responses = cycle(
         [b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi", b"HTTP/1.1 429 Slow down\r\nRetry-After: 9\r\n\r\n"]
     )
 
     @drm.on_message("prices")
     async def prices(message: Message) -> None: ...
 
-    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def response(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
-        writer.write(next(answers))
+        writer.write(next(responses))
         writer.close()
 
     async def run() -> None:
-        async with await asyncio.start_server(answer, "127.0.0.1", 0) as server, drm:
+        async with await asyncio.start_server(response, "127.0.0.1", 0) as server, drm:
             host = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
             await drm.add(HttpPoll("btc-price", url=f"http://{host}/", interval=0.01, on_response="prices"))
             # Counted at once on the holder; the cluster knows it a moment later.
@@ -137,8 +137,8 @@ def test_labels_beyond_the_first_hundred_are_merged():
     """A definition may have a host of its own for each resource."""
     tally = Tally()
     for number in range(200):
-        tally.note(f"{number}.example.com")
-    tally.note("7.example.com")
+        tally.record(f"{number}.example.com")
+    tally.record("7.example.com")
 
     counts = tally.by_label()
 
@@ -150,6 +150,6 @@ def test_histogram_bucket_bounds_are_inclusive():
     histogram = Histogram((0.1, 1.0))
 
     for value in (0.1, 0.5, 7.0):
-        histogram.note(value)
+        histogram.record(value)
 
     assert (histogram.counts, histogram.total) == ([1, 1, 1], 7.6)

@@ -130,8 +130,8 @@ def asking(url: str) -> Callable[[str], tuple[int, str]]:
     def ask(path: str) -> tuple[int, str]:
         request = urllib.request.Request(url + path, headers={"Host": "orders-0.orders.default.svc:8001"})
         try:
-            with urllib.request.urlopen(request, timeout=PATIENCE_S) as answer:
-                return answer.status, answer.read().decode()
+            with urllib.request.urlopen(request, timeout=PATIENCE_S) as response:
+                return response.status, response.read().decode()
         except urllib.error.HTTPError as error:
             return error.code, error.read().decode()
 

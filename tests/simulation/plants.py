@@ -32,14 +32,14 @@ from pydrm.core.commands.nodes import Expire, Renew
 from pydrm.core.decide import event_store as decide_event_store
 from pydrm.core.decide import handoff
 from pydrm.core.decide import resources as decide_resources
-from pydrm.core.decide.decision import Decision, refused
+from pydrm.core.decide.decision import Decision, rejected
 from pydrm.core.decide.draft import Draft
 from pydrm.core.decide.handoff import Trigger
 from pydrm.core.decide.nodes import end_lease
-from pydrm.core.state.answers import Done, Reason, Refused
-from pydrm.core.state.changes import Answered, AssignmentChanged, FloorRaised
+from pydrm.core.state.changes import AssignmentChanged, FloorRaised, ResponseRecorded
 from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.records.nodes import NodeState
+from pydrm.core.state.responses import Done, Reason, Rejected
 from pydrm.engine import applier, outbox
 from pydrm.engine.discovery import bootstrap, votes
 from pydrm.engine.discovery.discovery import Discovery
@@ -105,7 +105,7 @@ def expire_without_compare(patch: pytest.MonkeyPatch) -> None:
     def decide_expire(state, command):
         node = state.nodes.get(command.node)
         if node is None or node.incarnation != command.incarnation or node.state is NodeState.LEFT:
-            return refused(Reason.STALE)
+            return rejected(Reason.STALE)
         return Decision(Done(), end_lease(node))
 
     patch.setitem(COMMANDS, Expire, COMMANDS[Expire]._replace(decider=decide_expire))
@@ -166,7 +166,7 @@ def token_counter_restarts(patch: pytest.MonkeyPatch) -> None:
 
 def holder_continues_after_lease_expiry(patch: pytest.MonkeyPatch) -> None:
     """Fence nothing on a node whose lease has expired."""
-    patch.setattr(Supervisor, "_cut", lambda self, reason, held=0: None)
+    patch.setattr(Supervisor, "_force_close", lambda self, reason, held=0: None)
     patch.setattr(Watchdog, "look", lambda self: 1.0)
 
 
@@ -194,7 +194,7 @@ def lease_ends_on_the_engines_thread(patch: pytest.MonkeyPatch) -> None:
 
 def requests_are_not_deduplicated(patch: pytest.MonkeyPatch) -> None:
     """Apply a request twice that was sent again and is in the log twice."""
-    patch.setattr(machine, "_already_answered", lambda state, request: None)
+    patch.setattr(machine, "_cached_response", lambda state, request: None)
 
 
 def request_ids_restart(patch: pytest.MonkeyPatch) -> None:
@@ -208,18 +208,18 @@ def request_ids_restart(patch: pytest.MonkeyPatch) -> None:
         if request is None:
             return None
         if request.sequence < state.sessions.floor((request.node, 0)):
-            return Refused(Reason.FORGOTTEN)
-        return state.sessions.answer((request.node, 0), request.sequence)
+            return Rejected(Reason.FORGOTTEN)
+        return state.sessions.response_to((request.node, 0), request.sequence)
 
     def remember(state, request, answer):
         if request is None:
             return []
-        changes = [Answered(request.node, 0, request.sequence, answer)]
+        changes = [ResponseRecorded(request.node, 0, request.sequence, answer)]
         if request.floor > state.sessions.floor((request.node, 0)):
             changes.append(FloorRaised(request.node, 0, request.floor))
         return changes
 
-    patch.setattr(machine, "_already_answered", already_answered)
+    patch.setattr(machine, "_cached_response", already_answered)
     patch.setattr(machine, "_remember", remember)
 
 
@@ -271,7 +271,7 @@ def links_outlive_a_snapshot(patch: pytest.MonkeyPatch) -> None:
 
 def pre_votes_omit_the_commit_index(patch: pytest.MonkeyPatch) -> None:
     """Leave the voters unaware of a committed removal that only the removed node has heard of."""
-    patch.setattr(Raft, "_note_commit", lambda self, index, term: None)
+    patch.setattr(Raft, "_record_commit", lambda self, index, term: None)
 
 
 def open_claims_are_tried_again(patch: pytest.MonkeyPatch) -> None:
@@ -359,16 +359,16 @@ def former_holder_of_a_source_writes(patch: pytest.MonkeyPatch) -> None:
     def of_any_incarnation(state, request):
         if request is None:
             return None
-        return state.sessions.answer((request.node, request.incarnation), request.sequence)
+        return state.sessions.response_to((request.node, request.incarnation), request.sequence)
 
     async def whatever_the_hold(self, command):
-        answer = await self._cluster.propose(command, timeout=10.0)
-        if not isinstance(answer, Done):
-            raise Unavailable(answer.detail)
-        return answer
+        response = await self._cluster.propose(command, timeout=10.0)
+        if not isinstance(response, Done):
+            raise Unavailable(response.detail)
+        return response
 
     patch.setattr(decide_resources, "_owner", anybody)
-    patch.setattr(machine, "_already_answered", of_any_incarnation)
+    patch.setattr(machine, "_cached_response", of_any_incarnation)
     patch.setattr(SourceSync, "_propose", whatever_the_hold)
     patch.setattr(SourceSync, "_agree", uncancelled)
     patch.setattr(SourceSync, "_forget", forget_if_held)
@@ -489,7 +489,7 @@ def closed_link_counts_as_an_exit(patch: pytest.MonkeyPatch) -> None:
 
     def hasty(self, peer):
         unlinked(self, peer)
-        self._note_exit(peer, self._last_linked.get(peer, ""))
+        self._record_exit(peer, self._last_linked.get(peer, ""))
 
     patch.setattr(ExitWatch, "unlinked", hasty)
 
@@ -500,7 +500,7 @@ def broken_watch_counts_as_an_exit(patch: pytest.MonkeyPatch) -> None:
 
     async def hasty(self, process, offer):
         await watch(self, process, offer)
-        self._note_exit(*process)
+        self._record_exit(*process)
 
     patch.setattr(ExitWatch, "_watch", hasty)
 

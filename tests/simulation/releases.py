@@ -19,6 +19,7 @@ from typing import Any
 
 from pydrm import Resource, errors
 from pydrm.testing.simulation.cluster import SimulatedCluster, SimulatedNode, Version
+from pydrm.testing.simulation.disk import _File
 from pydrm.testing.simulation.host import SimHost
 from pydrm.testing.simulation.replicas import SimulatedReplicas
 from tests.released.history import unpack_release
@@ -36,6 +37,9 @@ _RENAMED = (
     ("State", "capabilities", "traits"),
     ("Record", "suspension", "parked"),
 )
+
+# The releases truncate a simulated file under this name.
+_File.cut = _File.truncate
 
 
 class Release:

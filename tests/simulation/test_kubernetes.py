@@ -117,9 +117,9 @@ def test_force_deleted_pods_get_their_grace_period(
     cluster: SimulatedKubernetes, monkeypatch: pytest.MonkeyPatch, *, has_rule: bool
 ):
     if not has_rule:
-        note = AutoBootstrap._note_departures
+        note = AutoBootstrap._record_departures
         without_grace = lambda self, pods: note(self, [replace(pod, grace_s=0) for pod in pods])  # noqa: E731
-        monkeypatch.setattr(AutoBootstrap, "_note_departures", without_grace)
+        monkeypatch.setattr(AutoBootstrap, "_record_departures", without_grace)
 
     cluster.isolate_pods(cluster.running())
     for name in cluster.running():

@@ -100,10 +100,10 @@ def test_history_shows_failure_counts_and_errors():
     history = cluster.nodes["a"].manager.history("refused")
     first = next(entry for entry in history if entry["happened"] == "moves")
     suspended = next(entry for entry in history if entry["happened"] == "parked")
-    refusal = "ConnectionRefusedError: [Errno 111] the third party refused the connection"
-    assert first["text"] == f"moving from {first['node']}, which could not open it: 3 failures: {refusal}"
-    assert suspended["text"] == f"quarantined: 3 failures: {refusal}"
-    assert cluster.nodes["a"].manager.resources()[0]["detail"] == refusal
+    rejection = "ConnectionRefusedError: [Errno 111] the third party refused the connection"
+    assert first["text"] == f"moving from {first['node']}, which could not open it: 3 failures: {rejection}"
+    assert suspended["text"] == f"quarantined: 3 failures: {rejection}"
+    assert cluster.nodes["a"].manager.resources()[0]["detail"] == rejection
 
 
 def holder(cluster: SimulatedCluster, resource: str) -> str:

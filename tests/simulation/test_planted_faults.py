@@ -100,11 +100,11 @@ def an_acknowledgement_comes_late() -> list[str]:
 
 
 def without_a_bound_on_what_is_committed(patch: pytest.MonkeyPatch) -> None:
-    def note_leader(it: Raft, peer: str, term: int) -> bool:
+    def record_leader(it: Raft, peer: str, term: int) -> bool:
         it._core.receive(peer, {**heartbeat(term), "commit_index": 10**9})
         return True
 
-    patch.setattr(Raft, "note_leader", note_leader)
+    patch.setattr(Raft, "record_leader", record_leader)
 
 
 def a_snapshot_is_offered_to_somebody_with_a_log_of_its_own() -> list[str]:

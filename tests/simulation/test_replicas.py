@@ -367,9 +367,9 @@ def test_recover_is_rejected_while_a_quorum_is_reachable():
     cluster.kill(followers(cluster)[0])
     cluster.run(0.2)
 
-    refusal = outcome(cluster, lambda: cluster.recover(via=next(iter(cluster.nodes))))
+    rejection = outcome(cluster, lambda: cluster.recover(via=next(iter(cluster.nodes))))
 
-    assert isinstance(refusal, ClusterRefused)
+    assert isinstance(rejection, ClusterRefused)
     assert len(cluster.cluster_ids) == 1
 
 

@@ -68,9 +68,9 @@ def test_init_does_not_replace_a_cluster_that_is_only_electing_a_leader():
     new = cluster.start_pod()
     cluster.run(0.5)
 
-    refusal = outcome(cluster, lambda: cluster.init(via=new, replicas=1, replaces=cluster.cluster_ids[0]))
+    rejection = outcome(cluster, lambda: cluster.init(via=new, replicas=1, replaces=cluster.cluster_ids[0]))
 
-    assert "a quorum of the voters" in str(refusal)
+    assert "a quorum of the voters" in str(rejection)
     assert len(cluster.cluster_ids) == 1
 
 

@@ -158,10 +158,10 @@ def test_next_holder_completes_a_partly_applied_list(command: str) -> None:
     propose = engine.propose
 
     async def propose_and_die(said: Any, *, timeout: float) -> Any:
-        answer = await propose(said, timeout=timeout)
+        response = await propose(said, timeout=timeout)
         if type(said).__name__ == command:
             cluster.kill(first)
-        return answer
+        return response
 
     engine.propose = propose_and_die  # type: ignore[method-assign]
     change(cluster, PASSING[0])

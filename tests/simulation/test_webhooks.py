@@ -60,10 +60,10 @@ def crash_at(cluster: SimulatedCluster, name: str, point: str) -> None:
         async def with_a_crash(*arguments: Any) -> Any:
             if before:
                 die()
-            answer = await original(*arguments)
+            response = await original(*arguments)
             if not before:
                 die()
-            return answer
+            return response
 
         setattr(owner, method, with_a_crash)
 

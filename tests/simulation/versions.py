@@ -39,9 +39,9 @@ from pydrm.core.commands.resources import AddResources
 from pydrm.core.decide import protocol
 from pydrm.core.decide.decision import Decision
 from pydrm.core.invariants import check
-from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import Defined
 from pydrm.core.state.records.definitions import Record
+from pydrm.core.state.responses import Done, Reason, Rejected
 from pydrm.engine.links import handshake
 from pydrm.testing.simulation.cluster import Version
 
@@ -122,7 +122,7 @@ def _extend_table(module: Any) -> None:
     def decide_annotate(state: Any, command: Any) -> Any:
         record = state.records.get(command.resource)
         if record is None:
-            return decision(_next(Refused)(_next(Reason).NOT_FOUND, command.resource))
+            return decision(_next(Rejected)(_next(Reason).NOT_FOUND, command.resource))
         return decision(_next(Done)(), (defined(replace(record, note=command.note)),))
 
     module.COMMANDS[_next(AddResources)] = add._replace(decider=decide_add)

@@ -13,10 +13,10 @@ from pydrm.agent.handles.kind import Kinds
 from pydrm.core.codec import resource_of
 from pydrm.core.commands.request import Command
 from pydrm.core.commands.resources import AddResources
-from pydrm.core.state.answers import Answer
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.definitions import Definition
 from pydrm.core.state.records.resource import Json
+from pydrm.core.state.responses import CommandResponse
 from pydrm.core.state.state import State
 from pydrm.engine import definition_of
 from pydrm.errors import Temporary, Unavailable
@@ -61,7 +61,7 @@ class Reach:
     def state(self) -> State:
         return self._machine.state
 
-    async def propose(self, command: Command, *, timeout: float) -> Answer:
+    async def propose(self, command: Command, *, timeout: float) -> CommandResponse:
         await asyncio.sleep(0)
         if self.down:
             raise Unavailable("no majority answered")
@@ -95,10 +95,10 @@ class Scripted:
 
     async def fetch(self, known: Mapping[str, Json]) -> FetchedList:
         self.fetched += 1
-        answer = self.answers.pop(0) if len(self.answers) > 1 else self.answers[0]
-        if isinstance(answer, Exception):
-            raise answer
-        self.newest = [*answer]
+        response = self.answers.pop(0) if len(self.answers) > 1 else self.answers[0]
+        if isinstance(response, Exception):
+            raise response
+        self.newest = [*response]
         return FetchedList(self.newest)
 
     async def wait(self, seconds: float) -> None:
@@ -350,7 +350,7 @@ def test_next_holder_withholds_the_same_removals() -> None:
         await first.until_open()
         propose, saved = reach.propose, []
 
-        async def note_checkpoint(command: Command, *, timeout: float) -> Answer:
+        async def note_checkpoint(command: Command, *, timeout: float) -> CommandResponse:
             saved.append(first.checkpoint)  # all that survives if the node crashes after this command
             return await propose(command, timeout=timeout)
 

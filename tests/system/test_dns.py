@@ -189,9 +189,9 @@ def test_cancelled_caller_does_not_cancel_a_shared_lookup(run: Run, resolver: Re
 
 def test_all_waiters_get_the_resolution_error(run: Run, resolver: Resolver, server: NameServer):
     async def scenario() -> None:
-        answers = await asyncio.gather(*asking(resolver, "no-a", "no-a"), return_exceptions=True)
+        responses = await asyncio.gather(*asking(resolver, "no-a", "no-a"), return_exceptions=True)
 
-        assert [type(answer) for answer in answers] == [socket.gaierror, socket.gaierror]
+        assert [type(response) for response in responses] == [socket.gaierror, socket.gaierror]
 
     run(scenario())
 

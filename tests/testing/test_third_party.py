@@ -105,9 +105,9 @@ def test_closing_client_counts_as_connected_until_its_side_closes() -> None:
         await reader.readuntil(b"\r\n\r\n")
         writer.write(b"\x88\x80\x00\x00\x00\x00")  # a masked, empty closing frame
 
-        answer = await reader.read()  # the server's closing frame, and the end of its side
+        response = await reader.read()  # the server's closing frame, and the end of its side
 
-        assert answer == b"\x88\x00"
+        assert response == b"\x88\x00"
         assert whats(third_party.diary, "r1") == [("a", 1, True)]
         writer.close()
         await until(lambda: whats(third_party.diary, "r1") == [("a", 1, False)])

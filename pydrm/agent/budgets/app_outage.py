@@ -38,7 +38,7 @@ class AppOutage:
         self._any = asyncio.Event()
         self._next_at = float("-inf")
 
-    def note(self, handle: Handle) -> None:
+    def record(self, handle: Handle) -> None:
         """Record that the status of *handle* has changed."""
         if not handle.works:
             self._works_since.pop(handle, None)

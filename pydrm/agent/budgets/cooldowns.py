@@ -22,7 +22,7 @@ from pydrm.agent.reports.backoff import Backoff
 from pydrm.agent.reports.truncation import shown
 from pydrm.core.commands.budgets import HoldBack
 from pydrm.core.decide.budgets import COOLDOWN_MS_MAX
-from pydrm.core.state.answers import Refused
+from pydrm.core.state.responses import Rejected
 from pydrm.errors import DrmError
 from pydrm.system.clock import Clock, Random
 from pydrm.system.log import event, get_logger
@@ -40,9 +40,9 @@ _SPREAD = 0.25
 _FORGET_AT = 1000
 
 
-def default_backoff_s(refusals: int, random: Random) -> float:
-    """Return the cooldown to use when no delay was specified, after *refusals* consecutive earlier cooldowns."""
-    return min(DEFAULT_BACKOFF_FIRST_S * 2.0 ** min(refusals, 32), DEFAULT_BACKOFF_MAX_S) * (
+def default_backoff_s(rejections: int, random: Random) -> float:
+    """Return the cooldown to use when no delay was specified, after *rejections* consecutive earlier cooldowns."""
+    return min(DEFAULT_BACKOFF_FIRST_S * 2.0 ** min(rejections, 32), DEFAULT_BACKOFF_MAX_S) * (
         1 + _SPREAD * random.random()
     )
 
@@ -57,12 +57,12 @@ class _Last(msgspec.Struct, frozen=True):
     The latest cooldown of a group, started by any node.
 
     Attributes:
-        refusals: Its position in the backoff sequence, inferred from its duration.
+        rejections: Its position in the backoff sequence, inferred from its duration.
         until: When it ends.
         number: The highest cooldown number seen for this group in the replicated state, or 0.
     """
 
-    refusals: int
+    rejections: int
     until: float
     number: int = 0
 
@@ -120,20 +120,20 @@ class Cooldowns:
         if self.runs(group) or (last is not None and now < last.until):
             return
         # The backoff starts over after a quiet period as long as the last cooldown.
-        again = last is not None and now < last.until + max(default_backoff_s(last.refusals, self._random), 10.0)
-        refusals = last.refusals + 1 if last is not None and again else 0
-        self.begin(group, default_backoff_s(refusals, self._random), reason)
+        again = last is not None and now < last.until + max(default_backoff_s(last.rejections, self._random), 10.0)
+        rejections = last.rejections + 1 if last is not None and again else 0
+        self.begin(group, default_backoff_s(rejections, self._random), reason)
 
     def heard(self, group: str, seconds: float, number: int = 0) -> None:
         """Record that some node started a cooldown of *seconds* for *group*. Each *number* is counted once."""
         known = self._last.get(group)
         if known is not None and 0 < number <= known.number:
             return
-        refusals = 0
-        while DEFAULT_BACKOFF_FIRST_S * 2.0 ** (refusals + 1) <= min(seconds, DEFAULT_BACKOFF_MAX_S):
-            refusals += 1
+        rejections = 0
+        while DEFAULT_BACKOFF_FIRST_S * 2.0 ** (rejections + 1) <= min(seconds, DEFAULT_BACKOFF_MAX_S):
+            rejections += 1
         number = max(number, known.number if known is not None else 0)
-        last = _Last(refusals, self._clock.now() + seconds, number)
+        last = _Last(rejections, self._clock.now() + seconds, number)
         if known is not None and known.until >= last.until:
             last = replace(known, number=number)
         if known is None and len(self._last) >= self._forget_at:
@@ -173,13 +173,13 @@ class Cooldowns:
                 await self._any.wait()
             group, cooldown = next(iter(self._unreported.items()))
             try:
-                answer = await self._retrier.propose(partial(self._command, group, cooldown))
+                response = await self._retrier.propose(partial(self._command, group, cooldown))
             except DrmError:
                 return
             if self._unreported[group] is cooldown:
                 del self._unreported[group]
             self.runs(group)  # forgets one that ended before it could be proposed
-            if isinstance(answer, Refused):
+            if isinstance(response, Rejected):
                 # Usually the incarnation has ended. The next one proposes it again.
                 self._unreported.setdefault(group, cooldown)
                 await self._retrier.back_off()

@@ -85,11 +85,11 @@ class Gate(msgspec.Struct, eq=False):
         scope: The name of its cooldowns if they are narrower than the third party's (rule 7), or "".
         connects_alone: Whether *scope* is the resource's own, and also delays its connections.
         works: Whether the resource is open.
-        answers: Whether the open resource proves that the third party is healthy.
+        responds: Whether the open resource proves that the third party is healthy.
         pause_s: The minimum delay before the next attempt, after the third party dropped many connections at once.
-        refused: Whether this resource has been rate limited since its last success.
+        rejected: Whether this resource has been rate limited since its last success.
         untried: Whether it has yet to succeed. False for a webhook or a moved poll, which open without a request.
-        refusals: The number of consecutive rate-limit responses without a delay, while other resources were open.
+        rejections: The number of consecutive rate-limit responses without a delay, while other resources were open.
         inside: Whether the handle may have an open connection.
         gives_back: Whether the next attempt is too far off for the handle to keep its permit.
         overlaps: Whether the handle may connect while the previous holder is still connected.
@@ -107,11 +107,11 @@ class Gate(msgspec.Struct, eq=False):
     scope: str = ""
     connects_alone: bool = False
     works: bool = False
-    answers: bool = False
+    responds: bool = False
     pause_s: float = 0.0
-    refused: bool = False
+    rejected: bool = False
     untried: bool = True
-    refusals: int = 0
+    rejections: int = 0
     inside: bool = False
     gives_back: bool = False
     overlaps: bool = False
@@ -143,13 +143,13 @@ class Gate(msgspec.Struct, eq=False):
         self.inside = True
         self._limiter.permits.count_if_open(self)
 
-    def answered(self) -> None:
+    def record_healthy(self) -> None:
         """Record that the third party is healthy. Call this before reporting the resource as open."""
-        self.answers = True
+        self.responds = True
 
     def succeeded(self) -> None:
         """Record that the third party accepted a connection or a request."""
-        self.untried, self.refused, self.refusals = False, False, 0
+        self.untried, self.rejected, self.rejections = False, False, 0
         self._limiter.widening.succeeded(self.cooldown_key, self.scope or self.key[0])
 
     def lost(self) -> None:
@@ -165,7 +165,7 @@ class Gate(msgspec.Struct, eq=False):
         if delay is not None:
             delay, self.pause_s = max(delay, self.pause_s), 0.0
             if self.cooldown_key:
-                self._limiter.reconnects.note(self.cooldown_key)
+                self._limiter.reconnects.record(self.cooldown_key)
         self.inside = False
         self.gives_back = delay is None or delay > PERMIT_KEPT_S
         self._limiter.left(self)
@@ -182,7 +182,7 @@ class Gate(msgspec.Struct, eq=False):
     @property
     def wide(self) -> str:
         """The name of its third party's wide cooldown, or "" if that doesn't apply to it; see `widening`."""
-        return _scope_at("*", self.cooldown_key) if self.scope and (self.untried or self.refused) else ""
+        return _scope_at("*", self.cooldown_key) if self.scope and (self.untried or self.rejected) else ""
 
     @property
     def cooldowns(self) -> tuple[str, ...]:
@@ -210,7 +210,7 @@ class Gate(msgspec.Struct, eq=False):
         """
         return self._limiter.start_cooldown(self, seconds, reason, spares_others=spares_others)
 
-    def note(self, *, works: bool) -> None:
+    def record(self, *, works: bool) -> None:
         """Record whether the resource is open."""
         if works != self.works:
             self.works = works
@@ -218,7 +218,7 @@ class Gate(msgspec.Struct, eq=False):
             if works:
                 self.succeeded()
         if not works:
-            self.answers = False
+            self.responds = False
 
 
 class Limiter:
@@ -234,7 +234,7 @@ class Limiter:
         cooldowns: The cooldowns of third parties.
         permits: The connections and sessions that the cluster grants to this node.
         reconnects: The number of handler retries, by third party.
-        refusals: The number of rate-limit responses, by third party.
+        rejections: The number of rate-limit responses, by third party.
         widening: Decides when the rate limits of several scopes start a wide cooldown.
     """
 
@@ -269,7 +269,7 @@ class Limiter:
         self._host_health = HostHealth(cluster, clock, third_party_of)
         self._third_parties: Counter[str] = Counter()  # gates, by third party
         self.reconnects = Tally(self._third_parties)
-        self.refusals = Tally(self._third_parties)
+        self.rejections = Tally(self._third_parties)
         self._requests: dict[str, tuple[asyncio.Lock, TokenBucket]] = {}
         self._gates: dict[int, Gate] = {}
         self._of_group: dict[str, dict[int, Gate]] = {}
@@ -324,7 +324,7 @@ class Limiter:
         self._third_parties[gate.cooldown_key] += 1
         return gate
 
-    def note_holder(self, assignment: Assignment) -> None:
+    def record_holder(self, assignment: Assignment) -> None:
         """Notify the gate of the holder in *assignment* that no other handle is open."""
         gate = self._gates.get(assignment.holder.token) if assignment.holder is not None else None
         if gate is not None:
@@ -334,7 +334,7 @@ class Limiter:
         """Remove the gate for *token* after its handle has exited."""
         gate = self._gates.get(token)
         if gate is not None:
-            gate.note(works=False)
+            gate.record(works=False)
             self._outages.forget(gate.cooldown_key, token)
             del self._gates[token]
             self._third_parties[gate.cooldown_key] -= 1
@@ -465,7 +465,7 @@ class Limiter:
         def in_cooldown() -> bool:
             return queues is self._queues and self._host_is_in_cooldown(gate, apart_from=group)
 
-        order = (-gate.priority, gate.refused, number)
+        order = (-gate.priority, gate.rejected, number)
         waiter = QueuedHandle(gate.key, gate.token, *order, since, done, on_wait, in_cooldown, takes_permit)
         queue.put(waiter, permitted=not takes_permit or self.permits.has_permit(gate.key, gate.token, group))
         if queue.task is None:
@@ -489,7 +489,7 @@ class Limiter:
             if not self._working[gate.cooldown_key]:
                 del self._working[gate.cooldown_key]
             if not before or gate.cooldown_key not in self._working:
-                self._outages.note(gate.cooldown_key, works=gate.works, answers=gate.answers)
+                self._outages.record(gate.cooldown_key, works=gate.works, responds=gate.responds)
 
     def works_again(self, gate: Gate) -> asyncio.Future[None] | None:
         """See `Gate.works_again`."""
@@ -584,17 +584,17 @@ class Limiter:
         """See `Gate.start_cooldown`."""
         host = gate.cooldown_key
         name = gate.scope or host
-        gate.refused = True
-        self.refusals.note(host)
+        gate.rejected = True
+        self.rejections.record(host)
         if seconds is not None:
             self.cooldowns.begin(name, seconds, reason)
         elif not self.in_cooldown(name):
             if spares_others and (self._working[host] > gate.works or self._host_health.work(host, gate.key[0])):
-                gate.refusals += 1
-                return default_backoff_s(gate.refusals - 1, self._random)
+                gate.rejections += 1
+                return default_backoff_s(gate.rejections - 1, self._random)
             self.cooldowns.begin_default(name, reason)
         # Responses during a wide cooldown don't extend it, or the resources that wait for it might never get a turn.
-        if gate.wide and not self.in_cooldown(gate.wide) and self.widening.refused(host, gate.scope):
+        if gate.wide and not self.in_cooldown(gate.wide) and self.widening.rejected(host, gate.scope):
             reason = f"{reason} (several groups or resources are rate limited, and none succeeds)"
             self.cooldowns.begin(gate.wide, min(seconds or WIDE_S, WIDE_S), reason)
         if seconds is not None:

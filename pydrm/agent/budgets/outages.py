@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from itertools import islice
 from typing import TypeVar
 
-from pydrm.agent.cluster import Cluster, ask
+from pydrm.agent.cluster import Cluster, propose_once
 from pydrm.core.commands.resources import EndQuarantine
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.budgets import host_of
@@ -84,15 +84,15 @@ class Outages:
         """Discard the future that `wait` created for *token*, if any, after the handle has exited."""
         self._waiting.get(third_party, {}).pop(token, None)
 
-    def note(self, third_party: str, *, works: bool, answers: bool = False) -> None:
+    def record(self, third_party: str, *, works: bool, responds: bool = False) -> None:
         """
         Record that this node opened its first resource at *third_party*, or closed its last one.
 
-        *answers* indicates that the third party is known to be healthy, beyond merely accepting a connection.
+        *responds* indicates that the third party is known to be healthy, beyond merely accepting a connection.
         """
         if not works:
             self._works_since.pop(third_party, None)
-        elif answers:
+        elif responds:
             self._over([third_party])
         elif third_party in self._waiting:
             self._works_since[third_party] = self._clock.now()
@@ -155,7 +155,7 @@ async def end_quarantines(cluster: Cluster, is_affected: Callable[[Definition], 
     with contextlib.suppress(DrmError):
         for begin in range(0, len(ends), _QUARANTINES_A_TURN):
             batch = ends[begin : begin + _QUARANTINES_A_TURN]
-            await asyncio.gather(*(ask(cluster, end) for end in batch))
+            await asyncio.gather(*(propose_once(cluster, end) for end in batch))
 
 
 class HostHealth:
@@ -175,30 +175,30 @@ class HostHealth:
         self._cache: dict[str, tuple[float, str]] = {}
         self._earned_at = float("-inf")  # when the scans so far are back within their share of the time
 
-    def work(self, third_party: str, refused: str) -> bool:
+    def work(self, third_party: str, rejected: str) -> bool:
         """
-        Return whether a resource other than *refused* is open at *third_party*.
+        Return whether a resource other than *rejected* is open at *third_party*.
 
         This is best effort: scans are rate limited, and cover only some of the resources if there are very many.
         """
         now = self._clock.now()
         until, found = self._cache.get(third_party, (now, ""))
-        if self._earned_at < now + _AHEAD_S and (now >= until or found == refused):
-            found = self._open_at(third_party, refused)
+        if self._earned_at < now + _AHEAD_S and (now >= until or found == rejected):
+            found = self._open_at(third_party, rejected)
             self._earned_at = max(self._earned_at, now) + (self._clock.now() - now) / _SCAN_SHARE
             if len(self._cache) >= _CACHE_MAX:
                 self._cache.clear()
             self._cache[third_party] = (now + _CACHE_S, found)
-        return found not in ("", refused)
+        return found not in ("", rejected)
 
-    def _open_at(self, third_party: str, refused: str) -> str:
-        """Return the id of a resource other than *refused* that is open at *third_party*; "" if there is none."""
+    def _open_at(self, third_party: str, rejected: str) -> str:
+        """Return the id of a resource other than *rejected* that is open at *third_party*; "" if there is none."""
         state = self._cluster.state
         # Searching for the host name is a hundred times faster than decoding the definition.
         host = host_of(third_party).encode()
         for assignment in list(islice(state.assignments.values(), _SCAN_MAX)):
             holder = assignment.holder
-            if holder is None or holder.condition is not Condition.OPEN or assignment.resource == refused:
+            if holder is None or holder.condition is not Condition.OPEN or assignment.resource == rejected:
                 continue
             record = state.records.get(assignment.resource)
             if record is None or host not in record.definition.fields:

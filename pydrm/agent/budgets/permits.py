@@ -15,13 +15,13 @@ from msgspec.structs import replace
 from pydrm.agent.budgets.cooldowns import Cooldowns
 from pydrm.agent.budgets.queues import GroupState
 from pydrm.agent.budgets.shares import Shares
-from pydrm.agent.cluster import Cluster, ask
+from pydrm.agent.cluster import Cluster, propose_once
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.agent.reports.report_queue import ReportQueue
 from pydrm.core.commands.budgets import Return, ReturnPermits, Take, TakePermits
 from pydrm.core.decide.placement.candidates import Candidates
-from pydrm.core.state.answers import Done
 from pydrm.core.state.records.assignments import Assignment, AssignmentKey
+from pydrm.core.state.responses import Done
 from pydrm.errors import Unavailable
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
@@ -29,7 +29,7 @@ from pydrm.system.log import event, get_logger
 logger = get_logger("pydrm.agent.budgets")
 
 # If neither this node nor any other has room for a resource, retry after this long.
-_ASK_AGAIN_S = 5.0
+_REQUEST_RETRY_S = 5.0
 
 
 class PermitUser(Protocol):
@@ -72,7 +72,7 @@ class Permits:
         self._gates = gates
         self._clock = clock
         # When to check again whether another node can take a resource that this node has no room for.
-        self._ask_again_at: dict[str, float] = {}
+        self._next_request_at: dict[str, float] = {}
         self._returns: ReportQueue[Return] = ReportQueue(
             cluster,
             command=lambda returns: ReturnPermits(node, incarnation(), returns),
@@ -148,7 +148,7 @@ class Permits:
         if limit is None:
             return None
         room = limit - state.index.permits_at.get((group, self._node), 0)
-        if room > 0 or self._clock.now() < self._ask_again_at.get(group, 0.0):
+        if room > 0 or self._clock.now() < self._next_request_at.get(group, 0.0):
             return max(room, 0)
         candidates = Candidates(state)
         others = [name for name in candidates.nodes if name != self._node]
@@ -168,7 +168,7 @@ class Permits:
         """
         try:
             command = TakePermits(self._node, self._incarnation(), tuple(takes))
-            answer = await ask(self._cluster, command)
+            response = await propose_once(self._cluster, command)
         except Unavailable as error:
             logger.warning(
                 "no response to a permit request, retrying: %s",
@@ -176,12 +176,12 @@ class Permits:
                 extra=event("request.unanswered", node=self._node),
             )
             return None
-        if not isinstance(answer, Done):
+        if not isinstance(response, Done):
             return None
         for take in takes:
-            if take.resource in answer.missing and take.group in self._cluster.state.per_node:
-                self._ask_again_at[take.group] = self._clock.now() + _ASK_AGAIN_S
-        return {take.token for take in takes if take.resource not in answer.missing}
+            if take.resource in response.missing and take.group in self._cluster.state.per_node:
+                self._next_request_at[take.group] = self._clock.now() + _REQUEST_RETRY_S
+        return {take.token for take in takes if take.resource not in response.missing}
 
     # --- helpers -----------------------------------------------------------------------------------------------------
 

@@ -129,7 +129,7 @@ class QueuedHandle:
     A handle that is waiting to connect.
 
     Attributes:
-        urgency, refused, number: The sort key. The lowest goes first.
+        urgency, rejected, number: The sort key. The lowest goes first.
         done: Resolved with True when the handle may connect, and with False when it has to wait elsewhere (rule 6).
         on_wait: Called once with the reason of a long wait.
         in_cooldown: Returns whether the handle's third party is in a cooldown under a name other than the group's.
@@ -139,7 +139,7 @@ class QueuedHandle:
     key: AssignmentKey = attrs.field(order=False)
     token: int = attrs.field(order=False)
     urgency: int
-    refused: bool
+    rejected: bool
     number: int
     since: float = attrs.field(order=False)
     done: asyncio.Future[bool] = attrs.field(order=False)
@@ -286,17 +286,17 @@ class GroupQueue:
         if state is None or not (state.budget.connections or state.budget.sessions_per_day):
             return chosen
         counted = state.budget.sessions_per_day > 0
-        asking = [
+        requesting = [
             queued
             for queued in chosen
             if queued.takes_permit and (counted or not self._permits.has_permit(queued.key, queued.token, self._group))
         ]
         granted: set[int] | None = set()
-        if asking:
+        if requesting:
             granted = await self._permits.take_permits(
-                [Take(*queued.key, queued.token, self._group) for queued in asking]
+                [Take(*queued.key, queued.token, self._group) for queued in requesting]
             )
-        return [queued for queued in chosen if queued not in asking or (granted and queued.token in granted)]
+        return [queued for queued in chosen if queued not in requesting or (granted and queued.token in granted)]
 
     async def _admit(self, queued: QueuedHandle) -> None:
         """Admit one handle as soon as the rate allows it and the group isn't in a cooldown."""

@@ -46,7 +46,7 @@ class Shares:
         """Return the groups that have a budget."""
         return list(self._steps)
 
-    def note(self, state: State, change: Change, now: float) -> None:
+    def record(self, state: State, change: Change, now: float) -> None:
         """Process a change applied at *now*. Only budget changes are relevant."""
         if isinstance(change, BudgetChanged) and change.budget.group not in self._steps:
             self._begin(state, change.budget.group, now)
@@ -58,7 +58,7 @@ class Shares:
         touched = state.index.touched
         for group in touched:
             if group in self._steps:
-                self._note(state, group, now)
+                self._record(state, group, now)
         touched.clear()
 
     def restored(self, state: State, now: float) -> None:
@@ -71,7 +71,7 @@ class Shares:
     def _begin(self, state: State, group: str, now: float) -> None:
         self._steps[group] = ((now, 0.0), (_FOREVER, self._share(state, group)))
 
-    def _note(self, state: State, group: str, now: float) -> None:
+    def _record(self, state: State, group: str, now: float) -> None:
         share = self._share(state, group)
         *before, (_, newest) = self._steps[group]
         if share == newest:

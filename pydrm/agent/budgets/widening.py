@@ -26,11 +26,11 @@ _HOSTS_MAX = 10_000
 class _Streak:
     """
     Attributes:
-        refused: The scopes that were rate limited at one host.
+        rejected: The scopes that were rate limited at one host.
         succeeded: The scope that has succeeded there since the last rate-limit response, or "".
     """
 
-    refused: set[str] = attrs.field(factory=set)
+    rejected: set[str] = attrs.field(factory=set)
     succeeded: str = ""
 
 
@@ -44,14 +44,14 @@ class Widening:
             streak.succeeded = scope
             self._streaks[host] = streak
 
-    def refused(self, host: str, scope: str) -> bool:
+    def rejected(self, host: str, scope: str) -> bool:
         """Record a rate-limit response, and return whether to start a wide cooldown."""
-        refused = (self._take(host, scope) or _Streak()).refused | {scope}
-        if len(refused) >= SCOPES:
+        rejected = (self._take(host, scope) or _Streak()).rejected | {scope}
+        if len(rejected) >= SCOPES:
             return True
         if len(self._streaks) >= _HOSTS_MAX:
             del self._streaks[next(iter(self._streaks))]
-        self._streaks[host] = _Streak(refused)
+        self._streaks[host] = _Streak(rejected)
         return False
 
     def _take(self, host: str, scope: str) -> _Streak | None:

@@ -19,12 +19,12 @@ import msgspec
 
 from pydrm.agent.checkpoints.waiters import Waiter, fail, resolve
 from pydrm.agent.checkpoints.watermark import RisingWatermark
-from pydrm.agent.cluster import Proposer, Retrier, ask
+from pydrm.agent.cluster import Proposer, Retrier, propose_once
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.agent.reports.report_queue import fitting
 from pydrm.core.commands.handles import Save, SaveCheckpoints
-from pydrm.core.state.answers import Answer, Done
 from pydrm.core.state.records.assignments import AssignmentKey
+from pydrm.core.state.responses import CommandResponse, Done
 from pydrm.core.state.state import State
 from pydrm.errors import DrmError
 from pydrm.system.clock import Clock
@@ -37,10 +37,10 @@ GATHER_S = 0.003
 # A batch is written as soon as this many checkpoints are pending.
 GATHERED_MIN = 64
 
-_Propose = Callable[[Callable[[], SaveCheckpoints | None]], Awaitable[Answer | None]]
+_Propose = Callable[[Callable[[], SaveCheckpoints | None]], Awaitable[CommandResponse | None]]
 
 
-class _Noted(msgspec.Struct):
+class _PendingCheckpoint(msgspec.Struct):
     """
     A checkpoint that is not saved yet.
 
@@ -87,7 +87,7 @@ class Checkpoints:
         self._retrier = Retrier(proposer, clock=clock, backoff=backoff)
         self._interval_s = interval_s
         self.rising = RisingWatermark(node, incarnation, proposer, clock=clock, backoff=backoff)
-        self._noted: dict[int, _Noted] = {}
+        self._pending: dict[int, _PendingCheckpoint] = {}
         self._from_s: dict[int, float] = {}
         self._parting: dict[int, bytes] = {}
         self._gathered = 0
@@ -96,9 +96,9 @@ class Checkpoints:
 
     def newest(self, key: AssignmentKey, token: int) -> bytes | None:
         """Return the pending checkpoint of the handle with *token*, or else the saved one, or None."""
-        noted = self._noted.get(token)
-        if noted is not None:
-            return noted.value
+        pending = self._pending.get(token)
+        if pending is not None:
+            return pending.value
         checkpoint = self._state().checkpoints.get(key)
         return checkpoint.value if checkpoint is not None else None
 
@@ -144,16 +144,16 @@ class Checkpoints:
             self._parting[token] = value
         now = self._clock.now()
         waiters = [waiter] if waiter is not None else []
-        old = self._noted.get(token)
+        old = self._pending.get(token)
         if old is not None and not old.under_way:
             old.value, old.by_s = value, min(old.by_s, max(old.from_s, now) + patience_s)
             old.waiters += waiters
             self._wake(old.by_s)
             return
         from_s = self._from_s.get(token, 0.0)
-        self._noted[token] = noted = _Noted(key, value, from_s, max(from_s, now) + patience_s, waiters)
+        self._pending[token] = pending = _PendingCheckpoint(key, value, from_s, max(from_s, now) + patience_s, waiters)
         self._gathered += from_s <= now
-        self._wake(0.0 if self._gathered >= GATHERED_MIN else noted.by_s)
+        self._wake(0.0 if self._gathered >= GATHERED_MIN else pending.by_s)
 
     def unsaved(self, token: int) -> tuple[bytes, bool]:
         """
@@ -165,16 +165,16 @@ class Checkpoints:
         parting = self._parting.get(token)
         if parting is not None:
             return parting, True
-        noted = self._noted.get(token)
-        return (noted.value if noted is not None else b""), False
+        pending = self._pending.get(token)
+        return (pending.value if pending is not None else b""), False
 
     def forget(self, token: int) -> None:
         """Discard the state for *token*, including any unsaved checkpoint."""
         self._from_s.pop(token, None)
         self._parting.pop(token, None)
-        noted = self._noted.pop(token, None)
-        if noted is not None:
-            self._fail(token, noted)
+        pending = self._pending.pop(token, None)
+        if pending is not None:
+            self._fail(token, pending)
 
     async def run(self) -> None:
         """Save checkpoints until cancelled or until the node stops."""
@@ -187,16 +187,16 @@ class Checkpoints:
 
     async def flush(self) -> None:
         """Make one attempt to save all pending checkpoints. Log a warning if any are lost."""
-        while self._noted:
+        while self._pending:
             try:
                 await self._save(self._propose_once, lambda: float("inf"))
             except DrmError as error:
-                logger.warning("%d checkpoints are lost: %s", len(self._noted), error, extra=event("checkpoint.lost"))
+                logger.warning("%d checkpoints are lost: %s", len(self._pending), error, extra=event("checkpoint.lost"))
                 return
 
     def clear(self) -> None:
         """Discard all pending checkpoints, because their incarnation has ended."""
-        for token in [*self._noted]:
+        for token in [*self._pending]:
             self.forget(token)
         self._from_s.clear()
         self._parting.clear()
@@ -206,12 +206,12 @@ class Checkpoints:
         """Wait until a checkpoint reaches its deadline or enough are pending."""
         while self._gathered < GATHERED_MIN:
             self._woken.clear()
-            self._wakes_s = min((noted.by_s for noted in self._noted.values()), default=float("inf"))
+            self._wakes_s = min((pending.by_s for pending in self._pending.values()), default=float("inf"))
             wait_s = self._wakes_s - self._clock.now()
             if wait_s <= 0:
                 break
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(wait_s if self._noted else None):
+                async with asyncio.timeout(wait_s if self._pending else None):
                     await self._woken.wait()
         await self._clock.sleep(GATHER_S)
         self._gathered = 0
@@ -222,58 +222,58 @@ class Checkpoints:
 
     async def _save(self, propose: _Propose, now: Callable[[], float]) -> None:
         """Save the checkpoints that may be saved at *now*, as many as fit into one command."""
-        batch: dict[int, _Noted] = {}
+        batch: dict[int, _PendingCheckpoint] = {}
 
         def make() -> SaveCheckpoints | None:
             nonlocal batch
             self._not_saved(batch)
-            due = ((token, noted) for token, noted in self._noted.items() if noted.from_s <= now())
-            saves = tuple(fitting(Save(*noted.key, token, noted.value) for token, noted in due))
-            batch = {save.token: self._noted[save.token] for save in saves}
-            for noted in batch.values():
-                noted.under_way = True
+            due = ((token, pending) for token, pending in self._pending.items() if pending.from_s <= now())
+            saves = tuple(fitting(Save(*pending.key, token, pending.value) for token, pending in due))
+            batch = {save.token: self._pending[save.token] for save in saves}
+            for pending in batch.values():
+                pending.under_way = True
             return SaveCheckpoints(self._node, self._incarnation(), saves) if saves else None
 
         try:
-            answer = await propose(make)
+            response = await propose(make)
         except BaseException:
             # Also on cancellation. Otherwise the batch would stay marked as in flight and never be saved.
             self._not_saved(batch)
             raise
-        if answer is not None:
-            resolve(self._settle(batch, answer))
+        if response is not None:
+            resolve(self._settle(batch, response))
 
-    async def _propose_once(self, make: Callable[[], SaveCheckpoints | None]) -> Answer | None:
+    async def _propose_once(self, make: Callable[[], SaveCheckpoints | None]) -> CommandResponse | None:
         command = make()
-        return await ask(self._proposer, command) if command is not None else None
+        return await propose_once(self._proposer, command) if command is not None else None
 
-    def _settle(self, batch: dict[int, _Noted], answer: Answer) -> list[Waiter]:
+    def _settle(self, batch: dict[int, _PendingCheckpoint], response: CommandResponse) -> list[Waiter]:
         """Remove saved and rejected checkpoints, and return the waiters of the saved ones."""
         saved: list[Waiter] = []
-        refused = answer.missing if isinstance(answer, Done) else [str(token) for token in batch]
+        rejected = response.missing if isinstance(response, Done) else [str(token) for token in batch]
         from_s = self._clock.now() + self._interval_s
-        for token, noted in batch.items():
-            newest = self._noted.get(token)
-            if newest is noted:
-                del self._noted[token]
-            if str(token) in refused:
-                self._fail(token, noted)
+        for token, pending in batch.items():
+            newest = self._pending.get(token)
+            if newest is pending:
+                del self._pending[token]
+            if str(token) in rejected:
+                self._fail(token, pending)
                 continue
             if newest is not None:
                 newest.from_s = self._from_s[token] = from_s
                 newest.by_s = max(newest.by_s, from_s)
-            saved += noted.waiters
+            saved += pending.waiters
         return saved
 
-    def _not_saved(self, batch: dict[int, _Noted]) -> None:
+    def _not_saved(self, batch: dict[int, _PendingCheckpoint]) -> None:
         """Requeue *batch*, whose outcome is unknown. A newer checkpoint takes over the waiters."""
-        for token, noted in batch.items():
-            noted.under_way = False
-            newest = self._noted.get(token)
+        for token, pending in batch.items():
+            pending.under_way = False
+            newest = self._pending.get(token)
             if newest is None:
-                self._fail(token, noted)
-            elif newest is not noted:
-                newest.waiters += noted.waiters
+                self._fail(token, pending)
+            elif newest is not pending:
+                newest.waiters += pending.waiters
 
-    def _fail(self, token: int, noted: _Noted) -> None:
+    def _fail(self, token: int, noted: _PendingCheckpoint) -> None:
         fail(noted.waiters, f"resource {noted.key[0]!r} is no longer held under token {token}")

@@ -17,7 +17,7 @@ from pydrm.agent.checkpoints.waiters import Waiter, fail, resolve
 from pydrm.agent.cluster import Proposer, Retrier
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.core.commands.handles import RaiseWatermark
-from pydrm.core.state.answers import Done
+from pydrm.core.state.responses import Done
 from pydrm.errors import DrmError
 from pydrm.system.clock import Clock
 
@@ -102,5 +102,5 @@ class RisingWatermark:
         def while_awaited() -> RaiseWatermark | None:
             return command if any(not waiter.done() for waiter in self._under_way) else None
 
-        answer = await self._retrier.propose(while_awaited)
-        return isinstance(answer, Done) and command.incarnation == self._incarnation()
+        response = await self._retrier.propose(while_awaited)
+        return isinstance(response, Done) and command.incarnation == self._incarnation()

@@ -33,11 +33,11 @@ class DueDeliveries:
         attempt, at = self._due_at.get(delivery.resource, {}).get(delivery.event, (-1, 0.0))
         return at if attempt == delivery.attempt else float("-inf")
 
-    def note(self, change: Change, now: float) -> None:
+    def record(self, change: Change, now: float) -> None:
         """Process a change applied at *now*. Only delivery changes are relevant."""
         match change:
             case DeliveryChanged(delivery=delivery):
-                self._note_delivery(delivery, now)
+                self._record_delivery(delivery, now)
             case DeliveryDropped(resource=resource, event=event):
                 self._drop_delay(resource, event)
             case SubscriptionEnded(resource=resource):
@@ -47,7 +47,7 @@ class DueDeliveries:
         """Load *state*, restored from a snapshot at *now*. Known delays keep their deadlines."""
         before, self._due_at = self._due_at, {}
         for delivery in state.event_store.deliveries():
-            self._note_delivery(delivery, now)
+            self._record_delivery(delivery, now)
             old = before.get(delivery.resource, {}).get(delivery.event)
             if old is not None and old[0] == delivery.attempt and delivery.delay_ms:
                 self._due_at[delivery.resource][delivery.event] = old
@@ -69,7 +69,7 @@ class DueDeliveries:
         news, self._news = self._news, []
         return news
 
-    def _note_delivery(self, delivery: Delivery, now: float) -> None:
+    def _record_delivery(self, delivery: Delivery, now: float) -> None:
         if delivery.state is DeliveryState.DUE and delivery.delay_ms:
             delays = self._due_at.setdefault(delivery.resource, {})
             delays[delivery.event] = (delivery.attempt, now + delivery.delay_ms / 1000)

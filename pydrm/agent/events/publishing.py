@@ -7,12 +7,12 @@ from collections.abc import Callable
 from hashlib import sha256
 
 from pydrm.agent.cluster import Proposer
-from pydrm.agent.reports.refusal import error_of
+from pydrm.agent.reports.rejection import error_of
 from pydrm.core.commands.event_store import Publish, Publisher
-from pydrm.core.state.answers import Done, Reason
 from pydrm.core.state.indexes.topics import topic_problem
 from pydrm.core.state.records.events import EVENT_ID_CHARACTERS_MAX, PAYLOAD_BYTES_MAX
 from pydrm.core.state.records.resource import Json
+from pydrm.core.state.responses import Done, Reason
 from pydrm.errors import ConfigurationError, Fenced
 from pydrm.results import Publication
 
@@ -67,12 +67,12 @@ class Publishing:
         if problem:
             raise ConfigurationError(f"{topic!r} {problem}", field="topic")
         command = Publish(id, topic, body, content_type, known=event_id is not None, by=by)
-        answer = await self._proposer.propose(command, timeout=max(timeout, 0.0))
-        if isinstance(answer, Done):
-            return Publication(id, answer.created, bool(answer.unchanged))
-        if answer.reason is Reason.STALE:
-            raise Fenced(f"nothing was published: {answer.detail}")
-        raise error_of(answer, request="publishing it")
+        response = await self._proposer.propose(command, timeout=max(timeout, 0.0))
+        if isinstance(response, Done):
+            return Publication(id, response.created, bool(response.unchanged))
+        if response.reason is Reason.STALE:
+            raise Fenced(f"nothing was published: {response.detail}")
+        raise error_of(response, request="publishing it")
 
 
 def _body(payload: bytes | str | Json) -> tuple[bytes, str]:

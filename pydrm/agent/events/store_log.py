@@ -9,10 +9,10 @@ from pydrm.core.commands.request import Command
 from pydrm.core.commands.resources import AddResources
 from pydrm.core.decide.event_store import fanout_max
 from pydrm.core.machine import Outcome
-from pydrm.core.state.answers import Done
 from pydrm.core.state.changes import Change
 from pydrm.core.state.event_store_changes import OverflowCounted
 from pydrm.core.state.records import events
+from pydrm.core.state.responses import Done
 from pydrm.core.state.state import State
 from pydrm.system.log import event, get_logger
 
@@ -32,7 +32,7 @@ class StoreLog:
         if isinstance(command, Publish):
             self._warn_of_drops(outcome.changes)
             # The check when adding misses a pattern with wildcards that crowds another webhook's topic.
-            if isinstance(outcome.answer, Done) and outcome.answer.created > events.FANOUT_MAX:
+            if isinstance(outcome.response, Done) and outcome.response.created > events.FANOUT_MAX:
                 self._warn_of_crowd(command.topic, state)
         elif isinstance(command, AddResources):
             for topic in dict.fromkeys(topic for definition in command.definitions for topic in definition.topics):

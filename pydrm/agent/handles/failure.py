@@ -49,7 +49,8 @@ class FailedAttempt:
         cause: What the status shows. It must be redacted.
         status: The HTTP status from the server or from a proxy, if any.
         close_code, close_reason: From the server's WebSocket close frame, if any.
-        asked_s: The delay that the server asked for; 0 for a rate limit without one, None if it isn't a rate limit.
+        retry_after_s: The delay that the server asked for; 0 for a rate limit without one, None if it isn't a rate
+            limit.
         reached: Whether the server itself responded.
         in_app: Whether the fault was in the application's own code, such as a hook.
         error: The application's unexpected exception, if any. It is not redacted.
@@ -64,7 +65,7 @@ class FailedAttempt:
     status: int | None = None
     close_code: int | None = None
     close_reason: str = ""
-    asked_s: float | None = None
+    retry_after_s: float | None = None
     reached: bool = False
     in_app: bool = False
     error: BaseException | None = attrs.field(default=None, repr=False)
@@ -84,7 +85,7 @@ class FailedAttempt:
             cause, in_app = f"{type(error).__name__}: {message_of(error)}", not isinstance(error, (OSError, DrmError))
             # A handler calls both the third party and the application's own services.
             return cls(cause, in_app=in_app, error=error, raised=Temporary, arose=Origin.UNKNOWN)
-        attempt: FailedAttempt = getattr(error, "_attempt", None) or cls("", asked_s=delay_of(error) or None)
+        attempt: FailedAttempt = getattr(error, "_attempt", None) or cls("", retry_after_s=delay_of(error) or None)
         raised = next((one for one in (Permanent, Reconnect, Elsewhere) if isinstance(error, one)), Temporary)
         arose = attempt.arose if error._origin is None else Origin(error._origin)
         brief = error._cause or attempt.brief
@@ -168,7 +169,7 @@ class FailedAttempt:
     @property
     def may_be_local(self) -> bool:
         """Whether another node might succeed. Allow lists and proxies respond with 403 or 407."""
-        return self.asked_s is None and (not self.reached or self.status in (403, 407))
+        return self.retry_after_s is None and (not self.reached or self.status in (403, 407))
 
 
 class Step(enum.Enum):
@@ -221,7 +222,7 @@ class Policy:
 
 
 HANDLER = Policy()
-POLL = Policy(gone=Step.WAIT, keeps_interval=True, stays=lambda attempt: attempt.asked_s == 0)
+POLL = Policy(gone=Step.WAIT, keeps_interval=True, stays=lambda attempt: attempt.retry_after_s == 0)
 WEBHOOK = Policy(Step.PAUSE, gone=Step.PAUSE, counts_app=False, stays=lambda attempt: not attempt.may_be_local)
 SOURCE = Policy(Step.WAIT, gone=Step.WAIT, keeps_interval=True, stays=lambda attempt: attempt.is_rejection)
 RETRIED_CALLBACK = Policy(Step.SKIP, elsewhere=Step.WAIT, counts_app=False, stays=lambda attempt: True)
@@ -276,9 +277,9 @@ def decide(
             regular request, the number of earlier failures in a row, and the cap on the backoff after a rate limit
             without a delay.
     """
-    asked_s, least_s = attempt.asked_s or 0.0, attempt.wait_s or 0.0
+    retry_after_s, least_s = attempt.retry_after_s or 0.0, attempt.wait_s or 0.0
     if attempt.raised is Reconnect:
-        return Decision(Step.REOPEN, least_s, attempt.wait_s is not None, asked_s)
+        return Decision(Step.REOPEN, least_s, attempt.wait_s is not None, retry_after_s)
     step = Step.WAIT
     if attempt.raised is Permanent:
         step = policy.permanent
@@ -287,20 +288,20 @@ def decide(
     elif attempt.raised is None and attempt.is_gone:
         step = policy.gone
     if step is not Step.WAIT:
-        return Decision(step, not_before_s=asked_s, counts=step is Step.MOVE)
-    delay_s = attempt.delay_s if attempt.delay_s is not None else cooldown_s or asked_s or None
+        return Decision(step, not_before_s=retry_after_s, counts=step is Step.MOVE)
+    delay_s = attempt.delay_s if attempt.delay_s is not None else cooldown_s or retry_after_s or None
     is_timed = delay_s is not None
     least_s = least_s if delay_s is None else delay_s
-    if policy.keeps_interval and not attempt.in_app and (attempt.is_rejection or attempt.asked_s is not None):
+    if policy.keeps_interval and not attempt.in_app and (attempt.is_rejection or attempt.retry_after_s is not None):
         # An error response must not make the next request earlier than usual.
         least_s = max(least_s, interval_s, due_in_s)
-        if attempt.asked_s == 0:
+        if attempt.retry_after_s == 0:
             # An overloaded server is failing, whereas a rate limit is no failure.
             is_timed = not attempt.is_overload
             doubled_s = max(interval_s, DOUBLED_MIN_S) * 2.0 ** min(failures, 32)
             least_s = max(least_s, min(doubled_s, DOUBLED_MAX_S, most_s) if is_timed else 0.0)
     counts = not is_timed and (policy.counts_app or not attempt.in_app)
-    return Decision(step, least_s, is_timed, asked_s, counts, is_timed or policy.stays(attempt))
+    return Decision(step, least_s, is_timed, retry_after_s, counts, is_timed or policy.stays(attempt))
 
 
 def delay_of(error: BaseException) -> float | None:

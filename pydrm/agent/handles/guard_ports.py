@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from pydrm.agent.handles.run import CURRENT_RUN, Run
-from pydrm.agent.lease.fence import cuttable, shut
+from pydrm.agent.lease.fence import closable, shut
 from pydrm.errors import ConfigurationError, Fenced
 
 _PORT_MAX = 65_535
@@ -74,7 +74,7 @@ def _guarding(connect: Callable[[socket.socket, Any], Any]) -> Callable[[socket.
             # The run may have ended while this thread was between the two calls. Shutting down a socket that is not yet
             # connected has no lasting effect.
             if run.hold is None:
-                shut(cuttable(sock))
+                shut(closable(sock))
                 raise _fenced(run, address[1])
 
     return guarded

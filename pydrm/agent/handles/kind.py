@@ -166,7 +166,7 @@ class Kinds:
         unguarded = [name for name, kind in list(self._kinds.items()) if not is_guarded(kind)]
         return [name for name in unguarded if (self.options(name).on_unfenced or on_unfenced) == "exit"]
 
-    def _note_custom(self, name: str) -> None:
+    def _record_custom(self, name: str) -> None:
         self._custom.append(name)
         self._on_custom(name)
 
@@ -182,7 +182,7 @@ class Kinds:
             for known in (self._offered, self._kinds, self._interfaces):
                 known.pop(name, None)
         self._check_free(name)
-        self._note_custom(name)
+        self._record_custom(name)
         self._options[name] = options
         self._kinds[name] = kind
 
@@ -236,7 +236,7 @@ class Kinds:
             kind = self._offered[name]() if name in self._offered else self._find(name)
             if kind is not None:
                 if name not in self._offered:
-                    self._note_custom(name)
+                    self._record_custom(name)
                 # Another thread may have been faster.
                 kind = self._kinds.setdefault(name, kind)
         return kind

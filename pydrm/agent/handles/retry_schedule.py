@@ -177,7 +177,7 @@ class RetrySchedule:
         """Report a failure; return how many seconds to wait before the next run."""
         self._reset_if_stable(status)
         status.errors = status.errors or Errors()
-        status.errors.note(shown(detail))
+        status.errors.record(shown(detail))
         delay, gives_up = decision.wait_s(self.backoff.next_s), False
         if decision.counts:
             self.start_timer(status)
@@ -194,14 +194,14 @@ class RetrySchedule:
             status.give_up()
         return delay
 
-    def _reconnects(self, status: HandleStatus, why: str, asked_s: float | None) -> float:
+    def _reconnects(self, status: HandleStatus, why: str, retry_after_s: float | None) -> float:
         """Return the delay in seconds before a requested reconnect, which doesn't count as a failure."""
         if self._reset_if_stable(status):
-            delay = asked_s or 0.0
-        elif asked_s is not None:
+            delay = retry_after_s or 0.0
+        elif retry_after_s is not None:
             self.backoff.reset()
             self._failures, self._short_lived = 0, self._short_lived + 1
-            delay = asked_s
+            delay = retry_after_s
         else:
             self._short_lived += 1
             # An application that keeps requesting reconnects must not connect more often than one that keeps failing.

@@ -89,7 +89,7 @@ class GroupBudget(Protocol):
     def lost(self) -> None:
         """Record that the third party dropped an open connection."""
 
-    def answered(self) -> None:
+    def record_healthy(self) -> None:
         """Record that the third party is known to be healthy."""
 
     def succeeded(self) -> None:

@@ -129,7 +129,7 @@ class WatchedRun:
                 self._task.uncancel()
             self._leftovers.ended(run)
             if self._released_at is not None:
-                self._early_close.note_close(hold.resource.kind, self._clock.now() - self._released_at, run.fields)
+                self._early_close.record_close(hold.resource.kind, self._clock.now() - self._released_at, run.fields)
 
     def _cancel_early(self) -> None:
         if not self._hold.valid:

@@ -36,11 +36,11 @@ class BudgetWatch:
         self._of: dict[str, dict[EndHoldback | EndHour, None]] = {}
         self._replacements: Timetable[EndHoldback] = Timetable()
 
-    def note(self, change: Change, now: float) -> None:
+    def record(self, change: Change, now: float) -> None:
         """Process a change applied at *now*. Only budget changes are relevant."""
         match change:
             case BudgetChanged(budget=budget):
-                self._note_budget(budget, now)
+                self._record_budget(budget, now)
             case BudgetDropped(group=group):
                 self._put(group, {}, now)
 
@@ -49,7 +49,7 @@ class BudgetWatch:
         for group in [group for group in self._of if group not in state.budgets]:
             self._put(group, {}, now)
         for budget in state.budgets.values():
-            self._note_budget(budget, now)
+            self._record_budget(budget, now)
 
     def resume(self, state: State, ages: Ages, now: float) -> None:
         """Subtract the elapsed time from each cooldown and each hour."""
@@ -82,7 +82,7 @@ class BudgetWatch:
         """The earliest time at which a cooldown or an hour may expire or need replacing."""
         return min(self._ends.next_at, self._replacements.next_at)
 
-    def _note_budget(self, budget: Budget, now: float) -> None:
+    def _record_budget(self, budget: Budget, now: float) -> None:
         lasts_s: dict[EndHoldback | EndHour, float] = {}
         for cooldown in budget.cooldowns:
             lasts_s[EndHoldback(budget.group, cooldown.number)] = cooldown.duration_ms / 1000

@@ -30,8 +30,8 @@ from pydrm.core.decide.placement.placement import unfinished
 from pydrm.core.decide.recovery import longest_lease_s
 from pydrm.core.decide.timeline import Ages
 from pydrm.core.machine import Outcome
-from pydrm.core.state.answers import Refused
 from pydrm.core.state.changes import Change, Defined
+from pydrm.core.state.responses import Rejected
 from pydrm.core.state.state import State
 from pydrm.engine import Membership, RaftStatus
 from pydrm.system.log import event, get_logger
@@ -57,7 +57,7 @@ class Duty(Protocol):
     def next_at(self) -> float:
         """A lower bound on the next time that `due` returns a command."""
 
-    def note(self, change: Change, now: float) -> None:
+    def record(self, change: Change, now: float) -> None:
         """Process a change applied at *now*, ignoring changes that belong to other duties."""
 
     def restored(self, state: State, now: float) -> None:
@@ -85,24 +85,24 @@ class LeaderDuties:
         self._place_at = float("-inf")  # The last Place has been applied or lost by this time.
         self._rests_until = float("-inf")
 
-    def note(self, change: Change, now: float) -> None:
+    def record(self, change: Change, now: float) -> None:
         """Process a change applied at *now*. Assignment changes may be omitted."""
         for duty in self._duties:
-            duty.note(change, now)
-        self._rebalancing.note(change, now)
+            duty.record(change, now)
+        self._rebalancing.record(change, now)
 
-    def note_defined(self, change: Defined, now: float) -> None:
-        """Process a definition. This is a fast path for `note`, since thousands may arrive at once."""
-        self._quarantines.note(change, now)
+    def record_defined(self, change: Defined, now: float) -> None:
+        """Process a definition. This is a fast path for `record`, since thousands may arrive at once."""
+        self._quarantines.record(change, now)
 
     def applied(self, request: Request, outcome: Outcome) -> None:
         """Process the outcome of *request*, after all its changes."""
         if isinstance(request.command, Place):
             self._place_at = float("-inf")
-        elif isinstance(request.command, ForgetPublished) and isinstance(outcome.answer, Refused):
+        elif isinstance(request.command, ForgetPublished) and isinstance(outcome.response, Rejected):
             self._published.forgot(request.command.through)
 
-    def note_step(self, began: float, now: float, lease_ttl_s: float) -> None:
+    def record_step(self, began: float, now: float, lease_ttl_s: float) -> None:
         """
         Record that applying a placement step took from *began* until *now*.
 

@@ -41,7 +41,7 @@ class Exits:
         self._exits: dict[tuple[str, str], tuple[Expire | None, float]] = {}
         self._latest = ("", -math.inf)  # the node that exited last, and when
 
-    def note(self, node: str, process: str, now: float, state: State) -> None:
+    def record(self, node: str, process: str, now: float, state: State) -> None:
         """Record that *process* of *node* has exited. Idempotent."""
         if (node, process) in self._exits:
             return

@@ -34,11 +34,11 @@ class LeaseWatch:
         self.next_at = math.inf
         self._watched: dict[str, _Watched] = {}
 
-    def note(self, change: Change, now: float) -> None:
+    def record(self, change: Change, now: float) -> None:
         """Process a change applied at *now*. During log replay, *now* is the time of the replay."""
         match change:
             case NodeChanged(node=node):
-                self._note_node(node, now)
+                self._record_node(node, now)
             case LeaseEnded(node=node):
                 self._watched.pop(node.name, None)
 
@@ -51,7 +51,7 @@ class LeaseWatch:
                 continue
             if node.name in before:
                 self._watched[node.name] = before[node.name]
-            self._note_node(node, now)
+            self._record_node(node, now)
 
     def due(self, now: float, leads_since: float | None) -> list[Expire]:
         """
@@ -72,7 +72,7 @@ class LeaseWatch:
             self.next_at = min(self.next_at, watched.applied_at + watched.ttl_s)
         return due
 
-    def _note_node(self, node: Node, now: float) -> None:
+    def _record_node(self, node: Node, now: float) -> None:
         watched = self._watched.get(node.name)
         if watched is None or (watched.incarnation, watched.count) != (node.incarnation, node.count):
             watched = self._watched[node.name] = _Watched(node.incarnation, node.count, node.ttl_ms / 1000, now)

@@ -35,7 +35,7 @@ class PublishedWatch:
         self._published: deque[tuple[int, float]] = deque()  # (number of an event, when this node applied it)
         self._proposed_at = float("-inf")
 
-    def note(self, change: Change, now: float) -> None:
+    def record(self, change: Change, now: float) -> None:
         """Process a change applied at *now*. Only `IdRemembered` is relevant."""
         if isinstance(change, IdRemembered):
             self._drop_older(now)

@@ -23,11 +23,11 @@ class QuarantineWatch:
         self._numbers: dict[str, int] = {}
         self._ends: Timetable[tuple[str, int]] = Timetable()
 
-    def note(self, change: Change, now: float) -> None:
+    def record(self, change: Change, now: float) -> None:
         """Process a change applied at *now*. Only definition changes are relevant."""
         match change:
             case Defined(record=record):
-                self._note_record(record, now)
+                self._track_quarantine(record, now)
             case Undefined(resource=resource):
                 self._forget(resource)
 
@@ -36,7 +36,7 @@ class QuarantineWatch:
         for resource in [known for known in self._numbers if known not in state.quarantined]:
             self._forget(resource)
         for resource in state.quarantined:
-            self._note_record(state.records[resource], now)
+            self._track_quarantine(state.records[resource], now)
 
     def resume(self, state: State, ages: Ages, now: float) -> None:
         """Subtract the elapsed time from each quarantine."""
@@ -56,7 +56,7 @@ class QuarantineWatch:
         """The earliest time at which a quarantine may expire."""
         return self._ends.next_at
 
-    def _note_record(self, record: Record, now: float) -> None:
+    def _track_quarantine(self, record: Record, now: float) -> None:
         suspension, resource = record.suspension, record.definition.id
         if suspension is None or suspension.cause is not SuspensionCause.QUARANTINED:
             self._forget(resource)

@@ -39,7 +39,7 @@ class RebalanceWatch:
         # For each excluded node: the number of the lease loss, and the end of the exclusion.
         self._until: dict[str, tuple[int, float]] = {}
 
-    def note(self, change: Change, now: float) -> None:
+    def record(self, change: Change, now: float) -> None:
         """Process a change applied at *now*. Only joins, cordons and rebalancing changes are relevant."""
         match change:
             case NodeChanged(node=node) if node.incarnation > self._newest:

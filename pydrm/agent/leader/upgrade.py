@@ -26,7 +26,7 @@ from pydrm.core.commands.settings import RaiseProtocol
 from pydrm.core.decide import protocol
 from pydrm.core.decide.protocol import raisable, seen_since
 from pydrm.core.decide.settings import decide_raise_protocol
-from pydrm.core.state.answers import Refused
+from pydrm.core.state.responses import Rejected
 from pydrm.core.state.state import State
 from pydrm.engine import RaftStatus
 from pydrm.system.log import event, get_logger
@@ -130,8 +130,8 @@ class UpgradeWait:
             reason = "all nodes must have supported it for a day"
             self.waits_for = f"{reason} ({_format_duration(left_s)} left); to activate it now: pydrm upgrade finish"
         else:
-            answer = decide_raise_protocol(state, RaiseProtocol(protocol.PROTOCOL)).answer
-            self.waits_for = reason = answer.detail if isinstance(answer, Refused) else ""
+            response = decide_raise_protocol(state, RaiseProtocol(protocol.PROTOCOL)).response
+            self.waits_for = reason = response.detail if isinstance(response, Rejected) else ""
         if not leads or reason != self._reason:
             self._reason, self._reason_since, self._is_logged = reason, now, not reason
         if leads and not self._is_logged and now - self._reason_since >= _LASTS_S:

@@ -55,7 +55,7 @@ class EarlyClose:
                 self._check_in(_POLL_S)
             await waiter
 
-    def note_close(self, kind: str, took_s: float, fields: Mapping[str, object]) -> None:
+    def record_close(self, kind: str, took_s: float, fields: Mapping[str, object]) -> None:
         """Warn, once per kind, if a graceful close took longer than an expiring lease would allow."""
         if took_s > self.lease.close_s and kind not in self._slow_kinds:
             self._slow_kinds.add(kind)

@@ -108,7 +108,7 @@ class Fence:
             if len(others) < _FEW or len(others) >= self._forget_at:
                 others = tuple([old for old in others if old.fileno() != -1])
                 self._forget_at = 2 * len(others)
-            handles[token] = (*others, cuttable(sock))
+            handles[token] = (*others, closable(sock))
             return True
 
     def called(self, token: int, resource: str) -> None:
@@ -120,7 +120,7 @@ class Fence:
         """Record that the callback has returned."""
         self._calls.pop(token, None)
 
-    def cut(self, token: int) -> None:
+    def force_close(self, token: int) -> None:
         """Shut down the sockets of one handle."""
         for handles in self._handles.copy().values():
             for sock in handles.get(token, ()):
@@ -186,7 +186,7 @@ def shut(sock: Sock) -> bool:
     return True
 
 
-def cuttable(sock: Sock) -> Sock:
+def closable(sock: Sock) -> Sock:
     """Return *sock*, or a substitute that `shut` can operate on."""
     if isinstance(sock, socket.socket):
         return _Detachable(sock)

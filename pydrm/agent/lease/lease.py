@@ -41,8 +41,8 @@ import msgspec
 from pydrm.core.commands.nodes import Join, Renew
 from pydrm.core.commands.request import Command
 from pydrm.core.decide.protocol import PROTOCOL
-from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.records.nodes import Node, Role
+from pydrm.core.state.responses import Done, Reason, Rejected
 from pydrm.core.state.state import State
 from pydrm.errors import ClusterRefused, DrmError, Outdated, Superseded
 
@@ -87,7 +87,8 @@ class Lease:
         margin_s: How much earlier the lease expires on this node than for the cluster.
         close_at: When unguarded handlers are cancelled, unless the lease is renewed first.
         close_s: How long they then have to close without being interrupted.
-        cut_at: When `Watchdog` last force-closed connections because the lease had expired. Written by its threads.
+        force_closed_at: When `Watchdog` last force-closed connections because the lease had expired. Written by its
+            threads.
     """
 
     def __init__(self) -> None:
@@ -96,7 +97,7 @@ class Lease:
         self.length_s = 0.0
         self.margin_s = margin_s(0.0)
         self.close_at = self.close_s = math.inf
-        self.cut_at = float("-inf")
+        self.force_closed_at = float("-inf")
 
     def valid(self, now: float) -> bool:
         return now < self.deadline
@@ -176,17 +177,17 @@ class LeaseKeeper:
         """Stop joining and renewing."""
         self._resigned = True
 
-    def note_new_leader(self) -> None:
+    def record_new_leader(self) -> None:
         """Renew immediately if a renewal is in flight, because it may have been lost with the previous leader."""
         if self._renewals:
             self._renewed_at = -math.inf
 
-    def due(self, now: float, state: State, *, up_to_date_at: float, app_answers: bool) -> Command | None:
+    def due(self, now: float, state: State, *, up_to_date_at: float, app_responds: bool) -> Command | None:
         """Return the Join or Renew to propose now, if any. Propose it at once and only once."""
         if self._resigned or self.failure is not None or state.settings is None:
             return None
         ttl_ms = state.settings.lease_ttl_ms
-        if now - up_to_date_at > ttl_ms / 1000 / 2 or not app_answers:
+        if now - up_to_date_at > ttl_ms / 1000 / 2 or not app_responds:
             return None  # rule 2
         if self._lease.incarnation == 0:
             return self._join(now, state, ttl_ms)
@@ -223,23 +224,23 @@ class LeaseKeeper:
         if self._lease.incarnation == 0 or self._fenced_at is not None:
             return False
         # A renewal recorded before the watchdog closed the connections may have been applied just afterwards.
-        if self._lease.valid(now) and self._lease.cut_at <= self._recorded:
+        if self._lease.valid(now) and self._lease.force_closed_at <= self._recorded:
             return False
         self._fenced_at = now
         return True
 
-    def applied_join(self, command: Join, answer: Done | Refused, now: float) -> Step:
+    def applied_join(self, command: Join, response: Done | Rejected, now: float) -> Step:
         if command.node != self._node:
             return Step.NOTHING
         recorded = self._joins.pop(command.nonce, None)
         if recorded is None:
             # This process did not make the Join. Either the log is replayed and an earlier process of this node did, or
             # another process has taken the name.
-            if isinstance(answer, Done) and self._lease.incarnation:
+            if isinstance(response, Done) and self._lease.incarnation:
                 return self._fail(Superseded(f"another process has joined as {self._node}", reason="superseded"))
             return Step.NOTHING
-        if isinstance(answer, Refused):
-            return self._join_refused(answer)
+        if isinstance(response, Rejected):
+            return self._join_rejected(response)
         self.waits_for = ""
         self._joins.clear()
         self._renewals.clear()
@@ -247,10 +248,10 @@ class LeaseKeeper:
         self._renewed_at = recorded
         self._fenced_at = None
         self._run_from(recorded, command.lease_ttl_ms / 1000)
-        self._lease.incarnation = answer.number
+        self._lease.incarnation = response.number
         return Step.JOINED
 
-    def applied_renew(self, command: Renew, answer: Done | Refused, now: float) -> Step:
+    def applied_renew(self, command: Renew, response: Done | Rejected, now: float) -> Step:
         if (command.node, command.incarnation) != (self._node, self._lease.incarnation):
             # Simultaneous renewals share a log entry. A node whose renewal is due soon therefore aligns its schedule
             # with the others.
@@ -262,7 +263,7 @@ class LeaseKeeper:
         renewal = self._renewals.pop(command.count, None)
         for older in [count for count in self._renewals if count < command.count]:
             del self._renewals[older]
-        if renewal is None or isinstance(answer, Refused):
+        if renewal is None or isinstance(response, Rejected):
             return Step.NOTHING
         self._lag_s = now - renewal.recorded
         if self._passed_at < now and not self._renewals:
@@ -330,18 +331,18 @@ class LeaseKeeper:
         replaces = former.incarnation if former else 0
         return Join(self._node, nonce, replaces, ttl_ms, self.directory, self.address, PROTOCOL, self._role)
 
-    def _join_refused(self, refused: Refused) -> Step:
-        match refused.reason:
+    def _join_rejected(self, rejected: Rejected) -> Step:
+        match rejected.reason:
             # The cluster's lease_ttl has changed since the Join was made.
             case Reason.STALE | Reason.NOT_FORMED | Reason.SETTINGS_DIFFER:
                 return Step.NOTHING
             case Reason.LEASE_RUNNING:
-                self.waits_for = f"{refused.detail}; if it does not end soon, another process has the same name"
+                self.waits_for = f"{rejected.detail}; if it does not end soon, another process has the same name"
                 return Step.NOTHING
             case Reason.TOO_OLD:
-                return self._fail(Outdated(f"cannot join: {refused.detail}"))
+                return self._fail(Outdated(f"cannot join: {rejected.detail}"))
             case reason:
-                return self._fail(ClusterRefused(f"cannot join: {refused.detail}", reason=reason.value))
+                return self._fail(ClusterRefused(f"cannot join: {rejected.detail}", reason=reason.value))
 
     def _fail(self, failure: DrmError) -> Step:
         self.failure = failure

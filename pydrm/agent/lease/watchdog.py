@@ -73,7 +73,7 @@ class Watchdog:
         before, self._since = self._since, {token: self._since.get(token, now) for token, _ in over if token != SHARED}
         new = bool(self._since.keys() - before.keys())
         if new and not valid and incarnation in handles:
-            self._lease.cut_at = now
+            self._lease.force_closed_at = now
         all_shut = self._shut_sockets(over)
         if new:
             self._again_s = _AGAIN_S

@@ -95,7 +95,7 @@ class Handoffs:
         for key, (token, began) in list(self._under_way.items()):
             if now - began >= self._patience_s or is_over(state.assignments.get(key), token, takers=takers):
                 del self._under_way[key]
-                self._window.note(began, now, lags=self.lags)
+                self._window.record(began, now, lags=self.lags)
         if self._window.is_slow and self._under_way:
             is_due = now >= self._next_batch_at and len(self._under_way) + self._batch_most <= self.most
         else:
@@ -184,7 +184,7 @@ class Window:
             room = self._least * receivers * max(open_s, 1.0)
             self.size = round(max(min(room, EASY_PER_S * open_s, self._most), self._least))
 
-    def note(self, began: float, now: float, *, lags: bool = False) -> None:
+    def record(self, began: float, now: float, *, lags: bool = False) -> None:
         """Record the completion of a handoff that started at *began*."""
         took_s = max(now - began, 1e-6)
         self.quickest_s = min(self.quickest_s, took_s)

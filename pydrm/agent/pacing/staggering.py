@@ -50,8 +50,8 @@ class Staggering:
         self._waiting: dict[str, dict[str, int]] = {}
         self._in_transit: dict[str, set[str]] = {}
         self._timeouts: Timetable[str] = Timetable()
-        # The token of each release seen by `note`. The application's loop may see a release in the state earlier.
-        self._noted: dict[str, int] = {}
+        # The token of each release seen by `record`. The application's loop may see a release in the state earlier.
+        self._recorded: dict[str, int] = {}
 
     def may_close(self, assignment: Assignment, record: Record) -> bool:
         """Return whether the holder may close a resource that it must release. If not, `on_turn` is called later."""
@@ -61,21 +61,23 @@ class Staggering:
         if record.suspension is not None or record.revision != holder.revision:
             return True
         group = requirements_of(record.definition).apart
-        return not group or (self._noted.get(resource) == holder.token and resource not in self._waiting.get(group, ()))
+        return not group or (
+            self._recorded.get(resource) == holder.token and resource not in self._waiting.get(group, ())
+        )
 
-    def note(self, assignment: Assignment, record: Record | None, cause: Cause, now: float) -> None:
+    def record(self, assignment: Assignment, record: Record | None, cause: Cause, now: float) -> None:
         """Process an assignment change applied at *now*."""
         resource, holder = assignment.resource, assignment.holder
         if record is None or assignment.phase in (Phase.SUSPENDED, Phase.REMOVING):
             self.drop(resource, now)
         elif assignment.phase is Phase.RELEASING:
             assert holder is not None
-            if self._noted.get(resource) != holder.token and (group := requirements_of(record.definition).apart):
-                self._note_release(assignment, group, cause, now)
-                self._noted[resource] = holder.token
+            if self._recorded.get(resource) != holder.token and (group := requirements_of(record.definition).apart):
+                self._record_release(assignment, group, cause, now)
+                self._recorded[resource] = holder.token
         elif holder is not None and holder.condition in (Condition.OPEN, Condition.FAILED):
             self.drop(resource, now)
-        elif self._noted.pop(resource, None) is not None:
+        elif self._recorded.pop(resource, None) is not None:
             if resource in self._group_of:
                 self._begin_transit(resource, self._group_of[resource], now)
         elif cause in (Cause.EXPIRED, Cause.FORCED) and (group := requirements_of(record.definition).apart):
@@ -92,13 +94,13 @@ class Staggering:
 
     def drop(self, resource: str, now: float) -> None:
         """Stop tracking *resource*, because it is open again or won't be reopened."""
-        self._noted.pop(resource, None)
+        self._recorded.pop(resource, None)
         self._leave(resource, now)
 
     def restored(self, mine: list[Assignment]) -> None:
         """Reset after a snapshot, which doesn't preserve the order. Releases in *mine* don't wait."""
         self._group_of, self._waiting, self._in_transit, self._timeouts = {}, {}, {}, Timetable()
-        self._noted = {one.resource: one.holder.token for one in mine if one.holder and one.phase is Phase.RELEASING}
+        self._recorded = {one.resource: one.holder.token for one in mine if one.holder and one.phase is Phase.RELEASING}
 
     def tick(self, now: float) -> None:
         """End the waits that have timed out (rules 3 and 4)."""
@@ -109,7 +111,7 @@ class Staggering:
                 for resource in list(waiting):
                     self._begin_transit(resource, group, now)
 
-    def _note_release(self, assignment: Assignment, group: str, cause: Cause, now: float) -> None:
+    def _record_release(self, assignment: Assignment, group: str, cause: Cause, now: float) -> None:
         resource, holder, target = assignment.resource, assignment.holder, assignment.target
         assert holder is not None
         overlaps = target is not None and target.condition is Condition.OPEN

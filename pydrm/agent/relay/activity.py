@@ -112,16 +112,16 @@ class ActivityQueries:
     def serving(self, others: Receiver) -> Receiver:
         """Return a receiver of RPC requests that responds to queries, and passes all other requests to *others*."""
 
-        def receive(origin: str, payload: bytes, answer: Callable[[bytes], None]) -> None:
+        def receive(origin: str, payload: bytes, respond: Callable[[bytes], None]) -> None:
             if not payload.startswith(_PREFIX):
-                others(origin, payload, answer)
+                others(origin, payload, respond)
                 return
             try:
                 query = _query_of(payload[1:])
             except UNREADABLE:
-                answer(b"")
+                respond(b"")
             else:
-                answer(_encode(self._report(query)))
+                respond(_encode(self._report(query)))
 
         return receive
 
@@ -162,7 +162,7 @@ class ActivityQueries:
     async def _request(self, node: str, query: _Query, timeout: float) -> _Report | None:
         payload = _PREFIX + _encode(query)
         try:
-            return _report_of(await self._messenger.ask(node, payload, timeout=max(timeout, _OUTSTANDING_S)))
+            return _report_of(await self._messenger.request(node, payload, timeout=max(timeout, _OUTSTANDING_S)))
         except (DrmError, *UNREADABLE):
             return None
 

@@ -1,5 +1,5 @@
 """
-RPC messages to the holder of a resource: the request `Order` and the response `OrderAnswer`.
+RPC messages to the holder of a resource: the request `Order` and the response `OrderResponse`.
 
 Both are encoded as arrays. Older versions ignore unknown elements.
 """
@@ -48,7 +48,7 @@ class Order(msgspec.Struct, frozen=True, array_like=True):
         return self.content.decode() if self.is_text else self.content
 
 
-class OrderAnswer(msgspec.Struct, frozen=True, array_like=True):
+class OrderResponse(msgspec.Struct, frozen=True, array_like=True):
     """
     The holder's response.
 
@@ -66,7 +66,7 @@ class OrderAnswer(msgspec.Struct, frozen=True, array_like=True):
     is_busy: bool = False
 
     @classmethod
-    def delivered(cls, reply: object) -> OrderAnswer:
+    def delivered(cls, reply: object) -> OrderResponse:
         """Return the response to a successful send. Raises ValueError if it cannot carry *reply*."""
         if reply is None:
             return cls("delivered")
@@ -93,4 +93,4 @@ class OrderAnswer(msgspec.Struct, frozen=True, array_like=True):
 
 encoded = msgspec.msgpack.Encoder().encode
 order_of = msgspec.msgpack.Decoder(Order).decode
-answer_of = msgspec.msgpack.Decoder(OrderAnswer).decode
+answer_of = msgspec.msgpack.Decoder(OrderResponse).decode

@@ -16,13 +16,13 @@ from shlex import quote
 import attrs
 
 from pydrm.agent.agent import Agent
-from pydrm.agent.cluster import ANSWER_TIMEOUT_S, Cluster
+from pydrm.agent.cluster import RESPONSE_TIMEOUT_S, Cluster
 from pydrm.agent.handles.early_attempts import PendingRefreshes
-from pydrm.agent.relay.messages import TIMEOUT_S_MAX, Order, OrderAnswer
+from pydrm.agent.relay.messages import TIMEOUT_S_MAX, Order, OrderResponse
 from pydrm.core.commands.resources import RemoveResources
 from pydrm.core.protocol_history import Since
-from pydrm.core.state.answers import Refused
 from pydrm.core.state.records.assignments import Condition, Holder, Phase
+from pydrm.core.state.responses import Rejected
 from pydrm.errors import ClusterRefused, Permanent, Temporary, Unavailable
 from pydrm.results import Refreshed
 
@@ -44,7 +44,7 @@ class _Request:
     """One request to a holder, and the calls that share it."""
 
     deadline: float
-    task: asyncio.Task[OrderAnswer] = attrs.field(init=False)
+    task: asyncio.Task[OrderResponse] = attrs.field(init=False)
     callers: int = 0
     is_queued: bool = True
 
@@ -54,12 +54,12 @@ class Refreshes:
     The caller's side. Use it only on the application's event loop.
 
     Args:
-        ask: Sends a request to a holder and returns the response.
+        send_order: Sends a request to a holder and returns the response.
     """
 
-    def __init__(self, cluster: Cluster, ask: Callable[[Holder, Order], Awaitable[OrderAnswer]]) -> None:
+    def __init__(self, cluster: Cluster, send_order: Callable[[Holder, Order], Awaitable[OrderResponse]]) -> None:
         self._cluster = cluster
-        self._ask = ask
+        self._send_order = send_order
         self._latest: dict[tuple[str, bool], _Request] = {}
 
     async def request(self, source: str, *, force: bool, timeout: float) -> Refreshed:
@@ -71,19 +71,19 @@ class Refreshes:
         try:
             async with asyncio.timeout_at(deadline):
                 while True:
-                    answer = await self._share(source, force, deadline)
-                    if answer.outcome == "delivered":
-                        return Refreshed(answer.withheld, answer.detail)
-                    if answer.outcome == "refused" and not delays_s:
-                        raise ClusterRefused(f"{self._name(source)} {answer.detail}", reason="not-open")
-                    problem = answer.detail or problem
-                    await asyncio.sleep(delays_s.pop(0) if answer.outcome == "refused" else _POLL_S)
+                    response = await self._share(source, force, deadline)
+                    if response.outcome == "delivered":
+                        return Refreshed(response.withheld, response.detail)
+                    if response.outcome == "refused" and not delays_s:
+                        raise ClusterRefused(f"{self._name(source)} {response.detail}", reason="not-open")
+                    problem = response.detail or problem
+                    await asyncio.sleep(delays_s.pop(0) if response.outcome == "refused" else _POLL_S)
         except TimeoutError:
             raise Unavailable(
                 f"{self._name(source)} was not refreshed within {timeout:g} s: {self._delay(source, problem)}"
             ) from None
 
-    async def _share(self, source: str, force: bool, deadline: float) -> OrderAnswer:
+    async def _share(self, source: str, force: bool, deadline: float) -> OrderResponse:
         """Join the queued request for *source*, or queue one (rule 4). The last call to leave cancels it."""
         request = previous = self._latest.get((source, force))
         if request is None or not request.is_queued:
@@ -102,8 +102,8 @@ class Refreshes:
                     del self._latest[source, force]
 
     async def _send(
-        self, source: str, force: bool, request: _Request, after: asyncio.Task[OrderAnswer] | None
-    ) -> OrderAnswer:
+        self, source: str, force: bool, request: _Request, after: asyncio.Task[OrderResponse] | None
+    ) -> OrderResponse:
         if after is not None:
             await asyncio.wait({after}, timeout=_QUEUE_S)
         request.is_queued = False
@@ -116,38 +116,40 @@ class Refreshes:
                 if rejection := self._rejection(source, holder):
                     raise rejection
                 if holder is None:
-                    return OrderAnswer("not-held")
+                    return OrderResponse("not-held")
             left_s = min(request.deadline - asyncio.get_running_loop().time(), TIMEOUT_S_MAX)
-            answer = await self._ask_while_held(holder, Order(source, 0, False, b"", left_s, 0, holder.token, force))
-            if answer.outcome != "delivered":
-                return answer
+            response = await self._order_while_held(
+                holder, Order(source, 0, False, b"", left_s, 0, holder.token, force)
+            )
+            if response.outcome != "delivered":
+                return response
             await self._catch_up()
         except Unavailable as error:
             if error.stopped:
                 raise
-            return OrderAnswer("unknown", str(error))
+            return OrderResponse("unknown", str(error))
         record = self._cluster.state.records.get(source)
         if record is None or record.revision != holder.revision:
-            return OrderAnswer("not-held", "its definition has changed")
-        return answer
+            return OrderResponse("not-held", "its definition has changed")
+        return response
 
-    async def _ask_while_held(self, holder: Holder, order: Order) -> OrderAnswer:
+    async def _order_while_held(self, holder: Holder, order: Order) -> OrderResponse:
         """Stop waiting when *holder* loses the source: a frozen or partitioned node never responds."""
-        asking = asyncio.ensure_future(self._ask(holder, order))
+        requesting = asyncio.ensure_future(self._send_order(holder, order))
         try:
-            while not (await asyncio.wait({asking}, timeout=_POLL_S))[0]:
+            while not (await asyncio.wait({requesting}, timeout=_POLL_S))[0]:
                 current = self._holder(order.resource)
                 if current is None or current.token != holder.token:
-                    return OrderAnswer("not-held")
-            return asking.result()
+                    return OrderResponse("not-held")
+            return requesting.result()
         finally:
-            asking.cancel()
+            requesting.cancel()
 
     async def _catch_up(self) -> None:
         """Wait until this node has applied all committed entries, by proposing a command that changes nothing."""
-        answer = await self._cluster.propose(RemoveResources(()), timeout=ANSWER_TIMEOUT_S)
-        if isinstance(answer, Refused):
-            raise Unavailable(f"this node is rejoining the cluster: {answer.detail or answer.reason.value}")
+        response = await self._cluster.propose(RemoveResources(()), timeout=RESPONSE_TIMEOUT_S)
+        if isinstance(response, Rejected):
+            raise Unavailable(f"this node is rejoining the cluster: {response.detail or response.reason.value}")
 
     def _is_poll(self, resource: str) -> bool:
         record = self._cluster.state.records.get(resource)
@@ -199,7 +201,7 @@ class Refreshes:
         return problem or f"{holder.node} has not finished {work}"
 
 
-async def refresh(agent: Agent, order: Order) -> OrderAnswer:
+async def refresh(agent: Agent, order: Order) -> OrderResponse:
     """The holder's side: refresh the resource that *order* identifies, and return the response."""
     handle = agent.handle(order.resource, order.refreshes)
     hold = handle.hold if handle is not None else None
@@ -208,14 +210,14 @@ async def refresh(agent: Agent, order: Order) -> OrderAnswer:
         hold.refreshes = hold.refreshes or PendingRefreshes()
         hold.early.request(works=handle.works)
     if hold is None or hold.refreshes is None:
-        return OrderAnswer("not-held")
+        return OrderResponse("not-held")
     try:
         async with asyncio.timeout(min(order.timeout_s, TIMEOUT_S_MAX)):
             result = await hold.refreshes.request(order.force)
     except TimeoutError:
-        return OrderAnswer("unknown")
+        return OrderResponse("unknown")
     except Permanent as error:
-        return OrderAnswer("refused", str(error))
+        return OrderResponse("refused", str(error))
     except Temporary as error:
-        return OrderAnswer("unknown", str(error))
-    return OrderAnswer("delivered", result.detail, result.withheld)
+        return OrderResponse("unknown", str(error))
+    return OrderResponse("delivered", result.detail, result.withheld)

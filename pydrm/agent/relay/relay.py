@@ -25,7 +25,7 @@ from pydrm.agent.handles.handle import Handle
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.run import AppFailed, run_app
 from pydrm.agent.handles.running_call import NotCalled, Releasing
-from pydrm.agent.relay.messages import TIMEOUT_S_MAX, Order, OrderAnswer, answer_of, encoded, order_of
+from pydrm.agent.relay.messages import TIMEOUT_S_MAX, Order, OrderResponse, answer_of, encoded, order_of
 from pydrm.agent.relay.reconnect import Reconnects, reconnect
 from pydrm.agent.relay.refresh import Refreshes, refresh
 from pydrm.agent.relay.send_queue import SendQueues
@@ -43,21 +43,21 @@ logger = get_logger("pydrm.agent.courier")
 DATA_BYTES_MAX = 1024 * 1024
 
 # The sender's retry delay, which doubles from the first value up to the second.
-_ASK_SOON_S = 0.005
-_ASK_AGAIN_S = 0.1
+_REQUEST_SOON_S = 0.005
+_REQUEST_RETRY_S = 0.1
 _ANSWER_LEAST_S = 0.3
 
 # After a rejection, reserve the end of the timeout for the response. Without one, the outcome would be unknown.
-_ANSWER_S = 0.25
+_RESPONSE_S = 0.25
 _ANSWER_SHARE = 0.1
 
-_TIMED_OUT = OrderAnswer("unknown", "the handler timed out")
+_TIMED_OUT = OrderResponse("unknown", "the handler timed out")
 
 
 class Messenger(Cluster, Protocol):
     """The relay's interface to the engine."""
 
-    async def ask(self, node: str, payload: bytes, *, timeout: float) -> bytes:
+    async def request(self, node: str, payload: bytes, *, timeout: float) -> bytes:
         """
         Send *payload* to another *node* and return its response.
 
@@ -84,58 +84,62 @@ class Relay:
         self._slots = SendSlots()
         self._warned_kinds: set[str] = set()
         self.is_stopping = False
-        self.reconnects = Reconnects(messenger, agent, self._ask)
-        self.refreshes = Refreshes(messenger, self._ask)
+        self.reconnects = Reconnects(messenger, agent, self._send_order)
+        self.refreshes = Refreshes(messenger, self._send_order)
 
     async def send(self, resource: str, data: str | bytes, *, timeout: float) -> Delivered:
         """See `ResourceManager.send`."""
         content = _content(data)
         loop = asyncio.get_running_loop()
         deadline = loop.time() + min(timeout, TIMEOUT_S_MAX)
-        last_ask_at = deadline - min(_ANSWER_S, _ANSWER_SHARE * timeout)
-        refusal: DrmError | None = None
+        last_request_at = deadline - min(_RESPONSE_S, _ANSWER_SHARE * timeout)
+        rejection: DrmError | None = None
         pause_s = 0.0
         with self._send_queues.queue(resource) as queue:
             place = queue.place()
             while True:
                 # Most sends have nothing to wait for, and save the cost of a timer and a turn.
-                if refusal is None and queue.is_empty and (holder := self._holder(resource)) is not None:
-                    queue.asked()
+                if rejection is None and queue.is_empty and (holder := self._holder(resource)) is not None:
+                    queue.record_request()
                 else:
-                    refusal = refusal or _not_held(resource)
+                    rejection = rejection or _not_held(resource)
                     try:
                         async with asyncio.timeout_at(deadline), queue.turn(place):
                             if queue.is_late(place):
-                                raise refusal
+                                raise rejection
                             if pause_s:
                                 await asyncio.sleep(pause_s)
                             holder = await self._wait_for_holder(resource)
-                            if pause_s and loop.time() > last_ask_at:
-                                raise refusal
-                            queue.asked()
+                            if pause_s and loop.time() > last_request_at:
+                                raise rejection
+                            queue.record_request()
                     except TimeoutError:
-                        raise refusal from None
+                        raise rejection from None
                 order = Order(resource, holder.token, isinstance(data, str), content, deadline - loop.time())
-                answer: Delivered | DrmError | None = None
+                response: Delivered | DrmError | None = None
                 try:
-                    answer = await self._request(holder, order)
+                    response = await self._request(holder, order)
                 finally:
-                    queue.answered(place, sent=isinstance(answer, Delivered), waits=isinstance(answer, DrmError))
-                if isinstance(answer, Delivered):
-                    return answer
-                refusal, pause_s = answer, min(2 * pause_s, _ASK_AGAIN_S) or _ASK_SOON_S
+                    queue.record_response(
+                        place, sent=isinstance(response, Delivered), waits=isinstance(response, DrmError)
+                    )
+                if isinstance(response, Delivered):
+                    return response
+                rejection, pause_s = response, min(2 * pause_s, _REQUEST_RETRY_S) or _REQUEST_SOON_S
                 if deadline - loop.time() < _ANSWER_LEAST_S:
                     # The holder couldn't respond in time, which would leave the outcome unknown.
-                    raise refusal
+                    raise rejection
 
-    def receive(self, origin: str, payload: bytes, answer: Callable[[bytes], None]) -> None:
-        """Handle a request from node *origin* for a connection on this node. *answer* is called exactly once."""
+    def receive(self, origin: str, payload: bytes, respond: Callable[[bytes], None]) -> None:
+        """Handle a request from node *origin* for a connection on this node. *respond* is called exactly once."""
 
-        def answered(delivery: asyncio.Task[OrderAnswer]) -> None:
+        def replied(delivery: asyncio.Task[OrderResponse]) -> None:
             # Respond even if the task was cancelled before it started, or the request would keep its slot.
             gone = delivery.cancelled() or delivery.exception() is not None
-            answer(
-                _readable(OrderAnswer("unknown", "the node stopped during the request") if gone else delivery.result())
+            respond(
+                _readable(
+                    OrderResponse("unknown", "the node stopped during the request") if gone else delivery.result()
+                )
             )
 
         try:
@@ -147,13 +151,13 @@ class Relay:
                 error,
                 extra=event("send.unreadable", node=self._node),
             )
-            answer(_readable(OrderAnswer("refused", "the request cannot be read")))
+            respond(_readable(OrderResponse("refused", "the request cannot be read")))
             return
         delivery = self._agent.spawn(self._serve(order), f"pydrm send {order.resource}")
         if delivery is None:
-            answer(_readable(OrderAnswer("not-held")))
+            respond(_readable(OrderResponse("not-held")))
         else:
-            delivery.add_done_callback(answered)
+            delivery.add_done_callback(replied)
 
     # --- the sender's side -------------------------------------------------------------------------------------------
 
@@ -169,10 +173,10 @@ class Relay:
         return assignment.holder
 
     async def _wait_for_holder(self, resource: str) -> Holder:
-        pause_s = _ASK_SOON_S
+        pause_s = _REQUEST_SOON_S
         while (holder := self._holder(resource)) is None:
             await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, _ASK_AGAIN_S)
+            pause_s = min(2 * pause_s, _REQUEST_RETRY_S)
         return holder
 
     async def _request(self, holder: Holder, order: Order) -> Delivered | DrmError:
@@ -184,63 +188,63 @@ class Relay:
             Unavailable: It may have been sent.
         """
         try:
-            answer = await self._ask(holder, order)
+            response = await self._send_order(holder, order)
         except Unavailable as error:
             if error.unsent:
                 return error
             raise
-        if answer.outcome == "delivered":
-            return answer.result(holder.node, holder.token)
-        if answer.outcome == "unknown":
-            raise Unavailable(f"{answer.detail}; it is unknown whether resource {order.resource!r} has sent the data")
-        if answer.is_busy:
-            return _unsent(f"resource {order.resource!r} on {holder.node}: {answer.detail}")
-        if answer.outcome == "not-held":
+        if response.outcome == "delivered":
+            return response.result(holder.node, holder.token)
+        if response.outcome == "unknown":
+            raise Unavailable(f"{response.detail}; it is unknown whether resource {order.resource!r} has sent the data")
+        if response.is_busy:
+            return _unsent(f"resource {order.resource!r} on {holder.node}: {response.detail}")
+        if response.outcome == "not-held":
             return _not_held(order.resource)
-        refusal = ClusterRefused(
-            f"resource {order.resource!r} on {holder.node}: {answer.detail}", reason=answer.outcome
+        rejection = ClusterRefused(
+            f"resource {order.resource!r} on {holder.node}: {response.detail}", reason=response.outcome
         )
-        if answer.outcome == "not-open" and not self._is_failing(order):
-            return refusal
-        raise refusal
+        if response.outcome == "not-open" and not self._is_failing(order):
+            return rejection
+        raise rejection
 
     def _is_failing(self, order: Order) -> bool:
         assignment = self._messenger.state.assignments.get((order.resource, 0))
         holder = assignment.holder_under(order.token) if assignment is not None else None
         return holder is not None and holder.condition.settled and holder.condition is not Condition.OPEN
 
-    async def _ask(self, holder: Holder, order: Order) -> OrderAnswer:
+    async def _send_order(self, holder: Holder, order: Order) -> OrderResponse:
         if order.timeout_s <= 0:
             raise _unsent(f"timed out before contacting {holder.node}")
         if holder.node == self._node:
             return await self._deliver(order)
         try:
             async with asyncio.timeout(order.timeout_s):
-                reply = await self._messenger.ask(holder.node, encoded(order), timeout=order.timeout_s)
+                reply = await self._messenger.request(holder.node, encoded(order), timeout=order.timeout_s)
             return answer_of(reply)
         except TimeoutError:
-            return OrderAnswer("unknown", f"{holder.node} did not respond within {order.timeout_s:.3g} s")
+            return OrderResponse("unknown", f"{holder.node} did not respond within {order.timeout_s:.3g} s")
         except UNREADABLE:
-            return OrderAnswer("unknown", f"the response from {holder.node} cannot be decoded")
+            return OrderResponse("unknown", f"the response from {holder.node} cannot be decoded")
 
     # --- the holder's side -------------------------------------------------------------------------------------------
 
-    async def _serve(self, order: Order) -> OrderAnswer:
+    async def _serve(self, order: Order) -> OrderResponse:
         """Handle a request from another node. It must not raise, because that would stop this node."""
         is_send = not (order.reconnects or order.retries or order.refreshes)
         if is_send and not self._slots.take(order.resource, len(order.content)):
-            return OrderAnswer("not-open", "it has too many pending sends", is_busy=True)
+            return OrderResponse("not-open", "it has too many pending sends", is_busy=True)
         try:
             return await self._deliver(order)
         except Exception as error:
             fields = event("send.failed", resource=order.resource, node=self._node)
             logger.exception("a request from another node failed", extra=fields)
-            return OrderAnswer("unknown", f"{type(error).__name__} on {self._node}")
+            return OrderResponse("unknown", f"{type(error).__name__} on {self._node}")
         finally:
             if is_send:
                 self._slots.free(order.resource, len(order.content))
 
-    async def _deliver(self, order: Order) -> OrderAnswer:
+    async def _deliver(self, order: Order) -> OrderResponse:
         if order.reconnects or order.retries:
             return reconnect(self._agent, order)
         if order.refreshes:
@@ -248,22 +252,24 @@ class Relay:
         handle = self._agent.handle(order.resource, order.token)
         hold = handle.hold if handle is not None else None
         if handle is None or hold is None:
-            return OrderAnswer("not-held")
+            return OrderResponse("not-held")
         if handle.condition is not Condition.OPEN:
-            return OrderAnswer("not-open", f"it is {handle.condition.value}: {handle.detail or 'not open yet'}")
+            return OrderResponse("not-open", f"it is {handle.condition.value}: {handle.detail or 'not open yet'}")
         if not hold.sends:
-            return OrderAnswer("no-send", f"kind {hold.resource.kind!r} does not send")
+            return OrderResponse("no-send", f"kind {hold.resource.kind!r} does not send")
         try:
             data = order.data
         except UnicodeDecodeError:
-            return OrderAnswer("refused", "the text is not UTF-8")
+            return OrderResponse("refused", "the text is not UTF-8")
         timeout_s = min(order.timeout_s, TIMEOUT_S_MAX)
         # A built-in sender only writes to a guarded socket, so it saves the cost of a task.
         if hold.is_sender_built_in:
             return await self._run_sender(hold, data, timeout_s)
         return await self._run_sender_in_task(handle, hold, data, timeout_s)
 
-    async def _run_sender_in_task(self, handle: Handle, hold: Hold, data: str | bytes, timeout_s: float) -> OrderAnswer:
+    async def _run_sender_in_task(
+        self, handle: Handle, hold: Hold, data: str | bytes, timeout_s: float
+    ) -> OrderResponse:
         """Make the sender part of the handler's run, so that the resource isn't released while it may still act."""
         loop = asyncio.get_running_loop()
         woken: asyncio.Future[None] = loop.create_future()
@@ -272,10 +278,10 @@ class Relay:
             if not woken.done():
                 woken.set_result(None)
 
-        async def run() -> OrderAnswer:
-            answer = await self._run_sender(hold, data)
+        async def run() -> OrderResponse:
+            response = await self._run_sender(hold, data)
             wake()  # one loop iteration before the task's callback would
-            return answer
+            return response
 
         sending = handle.spawn(run())
         sending.add_done_callback(wake)
@@ -290,16 +296,16 @@ class Relay:
         if is_unfinished:
             return _TIMED_OUT
         if sending.cancelled():
-            return OrderAnswer("unknown", "the handler was stopped while sending")
+            return OrderResponse("unknown", "the handler was stopped while sending")
         return sending.result()
 
-    async def _run_sender(self, hold: Hold, data: str | bytes, timeout_s: float | None = None) -> OrderAnswer:
+    async def _run_sender(self, hold: Hold, data: str | bytes, timeout_s: float | None = None) -> OrderResponse:
         try:
             reply = await run_app(hold, "on_send", hold.send_for_caller, data, timeout_s=timeout_s)
         except (Releasing, NotCalled):
-            return OrderAnswer("not-held")
+            return OrderResponse("not-held")
         except Fenced:
-            return OrderAnswer("unknown", "the hold ended while sending")
+            return OrderResponse("unknown", "the hold ended while sending")
         except AppFailed as failed:
             if failed.error is None:
                 return _TIMED_OUT
@@ -307,21 +313,21 @@ class Relay:
             name = type(failed.error).__name__
             if not isinstance(failed.error, DrmError):
                 logger.info("sending failed: %s", name, extra=event("send.failed", resource=hold.resource.id))
-            return OrderAnswer("unknown", f"{name} while sending")
-        except HandlerError as refused:
-            return OrderAnswer("refused", str(refused)[:200] or "rejected by the handler")
+            return OrderResponse("unknown", f"{name} while sending")
+        except HandlerError as rejected:
+            return OrderResponse("refused", str(rejected)[:200] or "rejected by the handler")
         return self._delivered(hold, reply)
 
-    def _delivered(self, hold: Hold, reply: object) -> OrderAnswer:
+    def _delivered(self, hold: Hold, reply: object) -> OrderResponse:
         try:
-            return OrderAnswer.delivered(reply)
+            return OrderResponse.delivered(reply)
         except ValueError as error:
             # Once per kind, because a sender may return an SDK's object that no caller wants.
             level = logging.DEBUG if hold.resource.kind in self._warned_kinds else logging.WARNING
             self._warned_kinds.add(hold.resource.kind)
             fields = event("send.reply_dropped", resource=hold.resource.id, token=hold.token, node=hold.node)
             logger.log(level, "the data was sent, but the result of on_send is dropped: %s", error, extra=fields)
-            return OrderAnswer("delivered", str(error))
+            return OrderResponse("delivered", str(error))
 
 
 def _not_held(resource: str) -> ClusterRefused:
@@ -334,10 +340,10 @@ def _unsent(problem: str) -> Unavailable:
     return error
 
 
-def _readable(answer: OrderAnswer) -> bytes:
+def _readable(response: OrderResponse) -> bytes:
     # The detail may come from a handler, and contain characters that cannot be encoded.
-    detail = answer.detail.encode(errors="backslashreplace").decode()
-    return encoded(replace(answer, detail=detail))
+    detail = response.detail.encode(errors="backslashreplace").decode()
+    return encoded(replace(response, detail=detail))
 
 
 def _content(data: object) -> bytes:

@@ -46,8 +46,8 @@ class SendQueue:
         self._places = itertools.count()
         self._waiting: list[tuple[int, asyncio.Future[None]]] = []
         self._has_turn = False
-        self._unanswered = 0
-        self._was_refused = False
+        self._outstanding = 0
+        self._was_rejected = False
         self._newest_sent = -1
 
     def place(self) -> int:
@@ -70,14 +70,17 @@ class SendQueue:
 
     @property
     def is_empty(self) -> bool:
-        """Whether a new request may be sent without taking a turn, provided that nothing is awaited before `asked`."""
-        return not (self._waiting or self._has_turn or self._was_refused)
+        """
+        Whether a new request may be sent without taking a turn, provided that nothing is awaited before
+        `record_request`.
+        """
+        return not (self._waiting or self._has_turn or self._was_rejected)
 
-    def asked(self) -> None:
+    def record_request(self) -> None:
         """Record that a response is outstanding."""
-        self._unanswered += 1
+        self._outstanding += 1
 
-    def answered(self, place: int, *, sent: bool, waits: bool) -> None:
+    def record_response(self, place: int, *, sent: bool, waits: bool) -> None:
         """
         Record a response.
 
@@ -85,8 +88,8 @@ class SendQueue:
             sent: Whether the data was sent.
             waits: Whether it was rejected and will be retried.
         """
-        self._unanswered -= 1
-        self._was_refused |= waits
+        self._outstanding -= 1
+        self._was_rejected |= waits
         if sent:
             self._newest_sent = max(self._newest_sent, place)
         if not waits:
@@ -97,7 +100,7 @@ class SendQueue:
         return place < self._newest_sent
 
     def _is_free(self) -> bool:
-        return not self._has_turn and not (self._was_refused and self._unanswered)
+        return not self._has_turn and not (self._was_rejected and self._outstanding)
 
     def _advance(self) -> None:
         """Give the turn to the first waiting place."""
@@ -105,7 +108,7 @@ class SendQueue:
             _, turn = heapq.heappop(self._waiting)
             if not turn.done():
                 self._has_turn = True
-                self._was_refused = False
+                self._was_rejected = False
                 turn.set_result(None)
-        if not self._waiting and not self._unanswered:
-            self._was_refused = False
+        if not self._waiting and not self._outstanding:
+            self._was_rejected = False

@@ -8,7 +8,7 @@ Hahne, "Dynamic queue length thresholds for shared-memory packet switches" (1998
 
 from __future__ import annotations
 
-from pydrm.engine.links.rpc import UNANSWERED_BYTES_MAX, UNANSWERED_MAX
+from pydrm.engine.links.rpc import OUTSTANDING_BYTES_MAX, OUTSTANDING_MAX
 
 
 class SendSlots:
@@ -16,7 +16,7 @@ class SendSlots:
 
     def __init__(self) -> None:
         self._used: dict[str, tuple[int, int]] = {}
-        self._free_slots, self._free_bytes = UNANSWERED_MAX, UNANSWERED_BYTES_MAX
+        self._free_slots, self._free_bytes = OUTSTANDING_MAX, OUTSTANDING_BYTES_MAX
 
     def take(self, resource: str, size: int) -> bool:
         """Return whether *resource* may start a send of *size* bytes. If so, call `free` afterwards."""

@@ -17,7 +17,7 @@ from pydrm.core.commands.nodes import Describe
 from pydrm.core.decide.nodes import capabilities_of
 from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
-from pydrm.core.state.answers import Refused
+from pydrm.core.state.responses import Rejected
 from pydrm.errors import DrmError
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
@@ -107,9 +107,9 @@ class CapabilityReporter:
 
     async def _report(self, command: Describe, timeout: float) -> None:
         try:
-            answer = await self._cluster.propose(command, timeout=timeout)
+            response = await self._cluster.propose(command, timeout=timeout)
         except DrmError as error:
             logger.debug("cannot report this node's capabilities: %s", error, extra=event("node.describing"))
             return
-        if isinstance(answer, Refused):
-            logger.debug("the cluster rejected this node's capabilities: %s", answer, extra=event("node.describing"))
+        if isinstance(response, Rejected):
+            logger.debug("the cluster rejected this node's capabilities: %s", response, extra=event("node.describing"))

@@ -240,7 +240,7 @@ class HandleStatus:
         if condition is not Condition.OPEN:
             self.proven = False
         if self._gate is not None:
-            self._gate.note(works=condition is Condition.OPEN)
+            self._gate.record(works=condition is Condition.OPEN)
         self._show(condition, shown(detail), next_try_ms)
 
     def _use_explanation(self, condition: Condition) -> None:

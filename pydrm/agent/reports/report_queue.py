@@ -17,7 +17,7 @@ from pydrm.agent.cluster import Proposer, Retrier
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.core.codec import encoded_bytes
 from pydrm.core.commands.request import Command
-from pydrm.core.state.answers import Done
+from pydrm.core.state.responses import Done
 from pydrm.errors import DrmError
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
@@ -137,20 +137,20 @@ class ReportQueue(Generic[T]):
                 await self._any.wait()
             await self._gather()
             try:
-                answer = await self._retrier.propose(self._next)
+                response = await self._retrier.propose(self._next)
             except DrmError:
                 return
-            if isinstance(answer, Done):
+            if isinstance(response, Done):
                 for item in self._batch:
                     if self._items.get(item.token) is item:
                         del self._items[item.token]
                 self._on_done(self._batch)
-            elif answer is not None:
+            elif response is not None:
                 # Usually the incarnation has ended, in which case `joined` soon clears this queue.
                 logger.info(
                     "%s was rejected: %s",
                     type(self._command(())).__name__,
-                    answer.reason.value,
+                    response.reason.value,
                     extra=event("request.refused"),
                 )
                 self._move_to_end(self._batch)

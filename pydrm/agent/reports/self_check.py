@@ -27,17 +27,17 @@ from itertools import islice
 
 import attrs
 
-from pydrm.agent.cluster import Cluster, ask
+from pydrm.agent.cluster import Cluster, propose_once
 from pydrm.agent.handles.handle import Handle
 from pydrm.agent.handles.hold import Probe
 from pydrm.agent.reports.handle_status import STABLE_S
 from pydrm.core.command_table import supports
 from pydrm.core.commands.nodes import Assess
 from pydrm.core.decide.placement.candidates import Candidates
-from pydrm.core.state.answers import Done
 from pydrm.core.state.records.assignments import Condition, Holder, Phase
 from pydrm.core.state.records.definitions import Definition
 from pydrm.core.state.records.rebalancing import Impairment
+from pydrm.core.state.responses import Done
 from pydrm.errors import DrmError
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
@@ -390,7 +390,7 @@ class SelfCheck:
     async def _propose(self, command: Assess) -> bool:
         """Return whether *command* took effect. If not, a later check proposes it again."""
         with contextlib.suppress(DrmError):
-            return isinstance(await ask(self._cluster, command), Done)
+            return isinstance(await propose_once(self._cluster, command), Done)
         return False
 
 

@@ -10,8 +10,8 @@ Decides when a resource begins and stops failing, so that the cluster can say si
     Rule 5.  If it has been failing while open, it must also receive a message or stay open for `SOON_S`. A new holder
              of a job that always times out therefore doesn't reset the time.
 
-Handles whose resource isn't failing cost neither memory nor timers here. `core.decide.handles.note_streak` combines the
-reports of successive holders.
+Handles whose resource isn't failing cost neither memory nor timers here. `core.decide.handles.record_streak` combines
+the reports of successive holders.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class Streaks:
         self._streaks: dict[Handle, Streak] = {}
         self._timers: dict[Handle, asyncio.TimerHandle] = {}
 
-    def note(self, handle: Handle) -> None:
+    def record(self, handle: Handle) -> None:
         """Take note of the changed status of *handle*."""
         if handle.stage is not HandleStage.LIVE:
             return

@@ -47,7 +47,7 @@ class Errors:
         self.count = 0
         self._texts: tuple[str, ...] = ()
 
-    def note(self, text: str) -> None:
+    def record(self, text: str) -> None:
         """Record a failure. *text* must be a single line."""
         self.count += 1
         if text not in self._texts:

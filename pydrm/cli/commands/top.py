@@ -32,7 +32,7 @@ from pydrm.cli.exits import Exit
 from pydrm.cli.listing import WATCH_S, listed
 from pydrm.cli.options import add_client_options
 from pydrm.cli.output.results import print_json
-from pydrm.cli.output.screen import cut, show_until_quit, width_of
+from pydrm.cli.output.screen import show_until_quit, truncate, width_of
 from pydrm.client.client import Client
 from pydrm.core.protocol_history import Since
 from pydrm.errors import DrmError
@@ -141,7 +141,7 @@ def _live(fetch: Callable[[], _Overview]) -> Callable[[int, int], list[str]]:
         else:
             lines = _lines(shown, width, height - 1)
         footer = f"Press q to quit. Refreshes every {interval_s(shown):g} s."
-        return [*lines, *[""] * (height - 1 - len(lines)), cut(footer, width)]
+        return [*lines, *[""] * (height - 1 - len(lines)), truncate(footer, width)]
 
     threading.Thread(target=refresh, name="pydrm top", daemon=True).start()
     return render
@@ -195,7 +195,7 @@ def _lines(overview: _Overview, width: int, height: int) -> list[str]:
     if len(nodes) > len(shown):
         lines.append(f"and {len(nodes) - len(shown)} more: pydrm nodes")
     lines += ["", *_resources(overview, width, height - len(lines) - 1)]
-    return [cut(line, width) for line in lines[:height]]
+    return [truncate(line, width) for line in lines[:height]]
 
 
 def _health(status: ClusterStatus) -> str:
@@ -308,6 +308,6 @@ def _table(rows: Sequence[Mapping[str, str]], width: int) -> list[str]:
 
 
 def _padded(text: str, width: int, is_right_aligned: bool) -> str:
-    text = cut(text, width)
+    text = truncate(text, width)
     padding = " " * (width - width_of(text))
     return padding + text if is_right_aligned else text + padding

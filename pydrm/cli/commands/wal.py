@@ -17,7 +17,7 @@ from pydrm.cli.options import add_watch
 from pydrm.cli.output.tables import print_table
 from pydrm.core.codec import CodecError, decode_entry, encode_request
 from pydrm.engine.disk.disk import Disk
-from pydrm.engine.disk.journal_records import Added, BaseSet, CommitNoted, CutFrom, TermSet, decode_records
+from pydrm.engine.disk.journal_records import Added, BaseSet, CommitRecorded, TermSet, TruncateFrom, decode_records
 from pydrm.engine.disk.local_disk import LocalDisk
 from pydrm.engine.disk.replay import Replay, SegmentRead, read_journal
 from pydrm.engine.disk.segment_format import JournalDamaged, decode_header, find_batches, is_segment
@@ -28,7 +28,7 @@ _ATTEMPTS = 10
 
 T = TypeVar("T")
 
-_CUT, _COMMITTED = "cut", "committed"
+_TRUNCATED, _COMMITTED = "cut", "committed"
 
 
 def configure_wal(parser: argparse.ArgumentParser) -> None:
@@ -297,16 +297,16 @@ def _scan_batch(seen: LogInfo, segment: SegmentInfo, body: memoryview, *, entrie
                 segment.terms = _widened(segment.terms, term)
                 if entries:
                     seen.entries.append(_entry(command, index, term, segment.first_batch))
-            case CutFrom(index):
+            case TruncateFrom(index):
                 segment.cuts += 1
-                _cut(seen.entries, index)
+                _truncate(seen.entries, index)
             case BaseSet(index):
                 segment.cuts += 1
-                _cut(seen.entries, (segment.commit_index or 0) + 1)
+                _truncate(seen.entries, (segment.commit_index or 0) + 1)
                 segment.commit_index = index
             case TermSet(term, voted_for):
                 segment.term, segment.voted_for = term, voted_for
-            case CommitNoted(index):
+            case CommitRecorded(index):
                 segment.commit_index = index
 
 
@@ -314,11 +314,11 @@ def _widened(ends: tuple[int, int] | None, number: int) -> tuple[int, int]:
     return (number, number) if ends is None else (min(ends[0], number), max(ends[1], number))
 
 
-def _cut(entries: list[EntryInfo], index: int) -> None:
+def _truncate(entries: list[EntryInfo], index: int) -> None:
     for entry in reversed(entries):
-        if entry.state != _CUT and entry.index < index:
+        if entry.state != _TRUNCATED and entry.index < index:
             return
-        entry.state = _CUT
+        entry.state = _TRUNCATED
 
 
 def _entry(command: bytes, index: int, term: int, segment: int) -> EntryInfo:

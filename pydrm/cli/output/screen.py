@@ -87,7 +87,7 @@ def width_of(text: str) -> int:
     return sum(0 if unicodedata.combining(one) else 1 + (unicodedata.east_asian_width(one) in "WF") for one in text)
 
 
-def cut(text: str, width: int) -> str:
+def truncate(text: str, width: int) -> str:
     """Return *text*, shortened with an ellipsis if it is wider than *width* cells."""
     if width_of(text) <= width:
         return text

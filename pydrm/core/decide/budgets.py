@@ -26,17 +26,17 @@ from math import isfinite
 from msgspec.structs import replace
 
 from pydrm.core.commands.budgets import EndHoldback, EndHour, HoldBack, ReturnPermits, SetBudget, Take, TakePermits
-from pydrm.core.decide.decision import Decision, current, refused
+from pydrm.core.decide.decision import Decision, current, rejected
 from pydrm.core.decide.draft import Draft
 from pydrm.core.decide.handoff import Trigger
 from pydrm.core.decide.placement.candidates import Candidates
 from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
-from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import BudgetChanged, BudgetDropped, Cause, Change
 from pydrm.core.state.records.assignments import Assignment, Holder, Phase
 from pydrm.core.state.records.budgets import CONNECTIONS_MAX, Budget, Cooldown
 from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
+from pydrm.core.state.responses import Done, Reason, Rejected
 from pydrm.core.state.state import State
 
 GROUP_CHARACTERS_MAX = 256
@@ -60,12 +60,12 @@ def may_wait_to_connect(state: State, group: str) -> bool:
 
 def decide_set_budget(state: State, command: SetBudget) -> Decision:
     if not 1 <= len(command.group) <= GROUP_CHARACTERS_MAX:
-        return refused(Reason.INVALID, f"the name of a group has 1 to {GROUP_CHARACTERS_MAX} characters")
+        return rejected(Reason.INVALID, f"the name of a group has 1 to {GROUP_CHARACTERS_MAX} characters")
     per_node = command.connections_per_node if protocol_active(state.settings, Since.CONNECTIONS_PER_NODE) else 0
     connections = command.connections or (CONNECTIONS_MAX if per_node else 0)
     limits = (command.connects_per_s, connections, command.requests_per_s, command.sessions_per_day)
     if not all(isfinite(limit) and limit >= 0 for limit in (*limits, per_node)):
-        return refused(Reason.INVALID, f"a limit of {command.group} is no number from 0 up")
+        return rejected(Reason.INVALID, f"a limit of {command.group} is no number from 0 up")
     old = state.budgets.get(command.group)
     if command.if_absent and old is not None and old.limits:
         return Decision(Done(unchanged=1))
@@ -83,7 +83,7 @@ def decide_set_budget(state: State, command: SetBudget) -> Decision:
 
 def decide_take(state: State, command: TakePermits) -> Decision:
     node = current(state, command.node, command.incarnation)
-    if isinstance(node, Refused):
+    if isinstance(node, Rejected):
         return Decision(node)
     draft = Draft(state)
     grants = _Grants(state)
@@ -118,7 +118,7 @@ def _move_off_full_node(draft: Draft, candidates: Candidates, assignment: Assign
 def decide_return(state: State, command: ReturnPermits) -> Decision:
     """Return permits to their budgets. Permits that have already ended are ignored."""
     node = current(state, command.node, command.incarnation)
-    if isinstance(node, Refused):
+    if isinstance(node, Rejected):
         return Decision(node)
     draft = Draft(state)
     for given in command.returns:
@@ -130,12 +130,12 @@ def decide_return(state: State, command: ReturnPermits) -> Decision:
 
 def decide_start_cooldown(state: State, command: HoldBack) -> Decision:
     node = current(state, command.node, command.incarnation)
-    if isinstance(node, Refused):
+    if isinstance(node, Rejected):
         return Decision(node)
     if not 1 <= len(command.group) <= GROUP_CHARACTERS_MAX:
-        return refused(Reason.INVALID, f"the name of a group has 1 to {GROUP_CHARACTERS_MAX} characters")
+        return rejected(Reason.INVALID, f"the name of a group has 1 to {GROUP_CHARACTERS_MAX} characters")
     if not 0 < command.duration_ms <= COOLDOWN_MS_MAX:
-        return refused(Reason.INVALID, f"{command.group} can be held back for up to {COOLDOWN_MS_MAX} ms")
+        return rejected(Reason.INVALID, f"{command.group} can be held back for up to {COOLDOWN_MS_MAX} ms")
     budget = state.budgets.get(command.group) or Budget(command.group)
     duration_ms = command.duration_ms
     if len(budget.cooldowns) == _COOLDOWNS_MAX:
@@ -151,14 +151,14 @@ def decide_end_cooldown(state: State, command: EndHoldback) -> Decision:
     cooldowns = budget.cooldowns if budget is not None else ()
     left = tuple(cooldown for cooldown in cooldowns if cooldown.number != command.number)
     if budget is None or left == cooldowns:
-        return refused(Reason.STALE, f"{command.group} is not held back by {command.number}")
+        return rejected(Reason.STALE, f"{command.group} is not held back by {command.number}")
     return Decision(Done(), (_kept(replace(budget, cooldowns=left)),))
 
 
 def decide_end_hour(state: State, command: EndHour) -> Decision:
     budget = state.budgets.get(command.group)
     if budget is None or not budget.hour or budget.hour != command.hour:
-        return refused(Reason.STALE, f"hour {command.hour} of {command.group} does not run")
+        return rejected(Reason.STALE, f"hour {command.hour} of {command.group} does not run")
     sessions = (0, *budget.sessions)[:SESSION_HOURS]
     return Decision(Done(), (BudgetChanged(replace(budget, sessions=sessions, hour=Draft(state).number())),))
 

@@ -13,26 +13,26 @@ Decisions for `apply_on_deploy`: applying the resources in the nodes' configurat
 from __future__ import annotations
 
 from pydrm.core.commands.resources import AddConfigured, AddResources, RemoveConfigured, RemoveResources
-from pydrm.core.decide.decision import Decision, refused
+from pydrm.core.decide.decision import Decision, rejected
 from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.decide.resources import decide_add, decide_remove
 from pydrm.core.protocol_history import Since
-from pydrm.core.state.answers import Reason
 from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.records.definitions import APPLIED
 from pydrm.core.state.records.nodes import Incarnation
+from pydrm.core.state.responses import Reason
 from pydrm.core.state.state import State
 
 
 def decide_add_configured(state: State, command: AddConfigured) -> Decision:
     if others := disagreeing(state, command.config):
-        return refused(Reason.STALE, f"{others[0]} has another configuration")
+        return rejected(Reason.STALE, f"{others[0]} has another configuration")
     return decide_add(state, AddResources(command.definitions), from_config=True)
 
 
 def decide_remove_configured(state: State, command: RemoveConfigured) -> Decision:
     if others := disagreeing(state, command.config) or without_setting(state):
-        return refused(Reason.STALE, f"{others[0]} has another configuration")
+        return rejected(Reason.STALE, f"{others[0]} has another configuration")
     return decide_remove(state, RemoveResources(tuple(id for id in command.ids if is_configured(state, id))))
 
 

@@ -32,10 +32,9 @@ from pydrm.core.commands.event_store import (
     Settlement,
     Verdict,
 )
-from pydrm.core.decide.decision import Decision, current, refused
+from pydrm.core.decide.decision import Decision, current, rejected
 from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
-from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import Change
 from pydrm.core.state.event_store_changes import (
     CleanupDone,
@@ -60,6 +59,7 @@ from pydrm.core.state.records.events import (
     Overflow,
     Published,
 )
+from pydrm.core.state.responses import Done, Reason, Rejected
 from pydrm.core.state.state import State
 
 # Deliveries store these strings, so they are in the digest and must not change: see `protocol`, rule 4.
@@ -80,9 +80,9 @@ _REPORT_MS = 3_600_000
 def decide_publish(state: State, command: Publish) -> Decision:
     problem = _problem(command)
     if problem:
-        return refused(Reason.INVALID, problem)
+        return rejected(Reason.INVALID, problem)
     if command.by is not None and not _holds(state, command.by):
-        return refused(Reason.STALE, f"{command.by.resource} is not held under token {command.by.token} any more")
+        return rejected(Reason.STALE, f"{command.by.resource} is not held under token {command.by.token} any more")
     event_store = state.event_store
     old = event_store.published.get(command.id)
     if old is not None:
@@ -91,7 +91,7 @@ def decide_publish(state: State, command: Publish) -> Decision:
     matched = event_store.topics.match(command.topic, fanout_max(state))
     if matched is None:
         detail = f"more subscriptions want {command.topic} than one event may be for: {fanout_max(state)}"
-        return refused(Reason.INVALID, detail)
+        return rejected(Reason.INVALID, detail)
     wanted = [name for name in matched if _gets_events(state, name)]
     draft = EventStoreDraft(state)
     number = draft.number()
@@ -100,7 +100,7 @@ def decide_publish(state: State, command: Publish) -> Decision:
         is_fair = protocol_active(state.settings, Since.BACKLOG_EVICTION)
         full = draft.make_room_fairly(size, wanted) if is_fair else draft.make_room(size, len(wanted))
         if full:
-            return refused(Reason.FULL, full)
+            return rejected(Reason.FULL, full)
         draft.changes.append(EventKept(Event(number, command.id, command.topic, command.payload, command.content_type)))
     for name in wanted:
         delivery = Delivery(name, number)
@@ -122,7 +122,7 @@ def fanout_max(state: State) -> int:
 
 def decide_claim(state: State, command: ClaimDeliveries) -> Decision:
     node = current(state, command.node, command.incarnation)
-    if isinstance(node, Refused):
+    if isinstance(node, Rejected):
         return Decision(node)
     draft = EventStoreDraft(state)
     for claim in command.claims:
@@ -164,7 +164,7 @@ def _claim_one(state: State, draft: EventStoreDraft, node: str, incarnation: int
 
 def decide_settle(state: State, command: SettleDeliveries) -> Decision:
     node = current(state, command.node, command.incarnation)
-    if isinstance(node, Refused):
+    if isinstance(node, Rejected):
         return Decision(node)
     draft = EventStoreDraft(state)
     for settlement in command.settlements:
@@ -231,7 +231,7 @@ def decide_forget(state: State, command: ForgetPublished) -> Decision:
     oldest = islice(state.event_store.published.values(), _FORGETS_MAX)
     over = [published.id for published in oldest if published.number <= command.through]
     if not over:
-        return refused(Reason.STALE, f"no id is left up to number {command.through}")
+        return rejected(Reason.STALE, f"no id is left up to number {command.through}")
     return Decision(Done(removed=len(over)), tuple([IdForgotten(id) for id in over]))
 
 

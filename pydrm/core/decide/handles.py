@@ -18,23 +18,23 @@ from pydrm.core.commands.handles import (
     Streak,
 )
 from pydrm.core.commands.resources import Place, SetCheckpoint
-from pydrm.core.decide.decision import Decision, current, refused
+from pydrm.core.decide.decision import Decision, current, rejected
 from pydrm.core.decide.draft import Draft
 from pydrm.core.decide.handoff import Trigger
 from pydrm.core.protocol_history import Since
-from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import Cause, WatermarkRaised
 from pydrm.core.state.records.assignments import Assignment, AssignmentKey, Condition, Phase
 from pydrm.core.state.records.checkpoints import CHECKPOINT_BYTES_MAX, Checkpoint, Watermark
 from pydrm.core.state.records.definitions import SuspensionCause
 from pydrm.core.state.records.failures import CAUSE_CHARACTERS_MAX, Failing, Fault
 from pydrm.core.state.records.nodes import Incarnation
+from pydrm.core.state.responses import Done, Reason, Rejected
 from pydrm.core.state.state import State
 
 
 def decide_release(state: State, command: Release) -> Decision:
     node = current(state, command.node, command.incarnation)
-    if isinstance(node, Refused):
+    if isinstance(node, Rejected):
         return Decision(node)
     draft = Draft(state)
     for handle in command.handles:
@@ -62,7 +62,7 @@ def _release_one(draft: Draft, by: Incarnation, handle: HandleRef) -> None:
 
 def decide_report(state: State, command: Report) -> Decision:
     node = current(state, command.node, command.incarnation)
-    if isinstance(node, Refused):
+    if isinstance(node, Rejected):
         return Decision(node)
     draft = Draft(state)
     for report in command.reports:
@@ -77,7 +77,7 @@ def _report_one(state: State, draft: Draft, by: Incarnation, report: HandleRepor
         return
     assignment, holder = held
     if report.streak is not None and holder is assignment.holder:
-        note_streak(state, draft, assignment, report.streak)
+        record_streak(state, draft, assignment, report.streak)
     if report.proven and holder is assignment.holder and assignment.failed:
         assignment = replace(assignment, failed=())
         draft.change(assignment, Cause.REPORTED)
@@ -92,7 +92,7 @@ def _report_one(state: State, draft: Draft, by: Incarnation, report: HandleRepor
             draft.apply_trigger(key, Trigger.OPENED, Cause.OPENED)
 
 
-def note_streak(state: State, draft: Draft, assignment: Assignment, streak: Streak) -> None:
+def record_streak(state: State, draft: Draft, assignment: Assignment, streak: Streak) -> None:
     """
     Record since when the resource has been failing, from the *streak* of its holder. Since protocol 5.
 
@@ -139,11 +139,11 @@ def decide_save(state: State, command: SaveCheckpoints) -> Decision:
     briefly two holders. The checkpoint with the newer token then wins, for as long as that holder exists.
     """
     node = current(state, command.node, command.incarnation)
-    if isinstance(node, Refused):
+    if isinstance(node, Rejected):
         return Decision(node)
     long = [save.resource for save in command.saves if len(save.value) > CHECKPOINT_BYTES_MAX]
     if long:
-        return refused(Reason.INVALID, f"the checkpoint of {long[0]} is longer than {CHECKPOINT_BYTES_MAX} bytes")
+        return rejected(Reason.INVALID, f"the checkpoint of {long[0]} is longer than {CHECKPOINT_BYTES_MAX} bytes")
     draft = Draft(state)
     missing = []
     for save in command.saves:
@@ -187,9 +187,9 @@ def decide_set_checkpoint(state: State, command: SetCheckpoint) -> Decision:
     key = (command.resource, 0)
     record = state.records.get(command.resource)
     if record is None or state.assignments[key].phase is Phase.REMOVING:
-        return refused(Reason.NOT_FOUND, f"there is no resource {command.resource!r}")
+        return rejected(Reason.NOT_FOUND, f"there is no resource {command.resource!r}")
     if not 0 < len(command.value) <= CHECKPOINT_BYTES_MAX:
-        return refused(Reason.INVALID, f"a checkpoint must have 1 to {CHECKPOINT_BYTES_MAX} bytes")
+        return rejected(Reason.INVALID, f"a checkpoint must have 1 to {CHECKPOINT_BYTES_MAX} bytes")
     draft = Draft(state)
     revision = draft.number()
     paused = record.suspension is not None and record.suspension.cause is SuspensionCause.PAUSED
@@ -209,7 +209,7 @@ def decide_raise_watermark(state: State, command: RaiseWatermark) -> Decision:
     the node releases it without a final checkpoint.
     """
     node = current(state, command.node, command.incarnation)
-    if isinstance(node, Refused):
+    if isinstance(node, Rejected):
         return Decision(node)
     old = state.watermarks.get((node.name, node.incarnation))
     if old is not None and old.until_us >= command.until_us:

@@ -5,13 +5,12 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from pydrm.core.commands.nodes import Cordon, Describe, Drain, Expire, ForgetNode, Join, Renew, Resign, Uncordon
-from pydrm.core.decide.decision import Decision, current, refused
+from pydrm.core.decide.decision import Decision, current, rejected
 from pydrm.core.decide.placement.rebalance_delay import after_join, after_loss, after_uncordon, changes_to
 from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.decide.settings import is_name
 from pydrm.core.decide.timeline import after_renewal
 from pydrm.core.protocol_history import Since
-from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import (
     Change,
     ClockRead,
@@ -29,6 +28,7 @@ from pydrm.core.state.records.capabilities import Capabilities
 from pydrm.core.state.records.nodes import Node, NodeState, Role
 from pydrm.core.state.records.requirements import labels_of
 from pydrm.core.state.records.settings import Settings
+from pydrm.core.state.responses import Done, Reason, Rejected
 from pydrm.core.state.state import State
 
 LEFT_KEPT = 100
@@ -38,7 +38,7 @@ CAPACITY_MAX = 1_000_000
 def decide_join(state: State, command: Join) -> Decision:
     settings = state.settings
     if settings is None:
-        return refused(Reason.NOT_FORMED)
+        return rejected(Reason.NOT_FORMED)
     rejection = _join_rejection(settings, command)
     if rejection is not None:
         return Decision(rejection)
@@ -46,14 +46,14 @@ def decide_join(state: State, command: Join) -> Decision:
     if old is not None and old.nonce == command.nonce:
         if old.lives:
             return Decision(Done(number=old.incarnation))
-        return refused(Reason.STALE, "the lease of this process has ended")
+        return rejected(Reason.STALE, "the lease of this process has ended")
     if command.replaces != (old.incarnation if old else 0):
-        return refused(Reason.STALE, f"{command.node} is at incarnation {old.incarnation if old else 0}")
+        return rejected(Reason.STALE, f"{command.node} is at incarnation {old.incarnation if old else 0}")
     changes: list[Change] = []
     rebalance_state = state.rebalance_state
     if old is not None and old.lives:
         if not command.directory or command.directory != old.directory:
-            return refused(Reason.LEASE_RUNNING, f"the lease of {command.node}'s former process has not ended")
+            return rejected(Reason.LEASE_RUNNING, f"the lease of {command.node}'s former process has not ended")
         changes += end_lease(old)
         rebalance_state = after_loss(state, old)
     changes += changes_to(state, after_join(state, command.node, rebalance_state))
@@ -75,21 +75,21 @@ def decide_join(state: State, command: Join) -> Decision:
     return Decision(Done(number=joined.incarnation), (*changes, *surplus(state, command.node)))
 
 
-def _join_rejection(settings: Settings, command: Join) -> Refused | None:
+def _join_rejection(settings: Settings, command: Join) -> Rejected | None:
     """Return the rejection of a process whose configuration does not match the cluster, or None."""
     # A node that is configured as a voter may join, and hold resources, before it is added to the voters.
     if command.role is Role.WORKER and settings.voter(command.node) is not None:
-        return Refused(Reason.INVALID, f"{command.node} is a voter of {settings.cluster_id} and cannot be a worker")
+        return Rejected(Reason.INVALID, f"{command.node} is a voter of {settings.cluster_id} and cannot be a worker")
     if not is_name(command.node):
-        return Refused(Reason.INVALID, f'no node can be called "{command.node}"')
+        return Rejected(Reason.INVALID, f'no node can be called "{command.node}"')
     if command.protocol < settings.protocol:
-        return Refused(
+        return Rejected(
             Reason.TOO_OLD,
             f"{command.node} speaks protocol {command.protocol} and the cluster {settings.protocol}; "
             f"install a newer pydrm on {command.node}",
         )
     if command.lease_ttl_ms != settings.lease_ttl_ms:
-        return Refused(
+        return Rejected(
             Reason.SETTINGS_DIFFER,
             f"lease_ttl is {settings.lease_ttl_ms / 1000} s in this cluster, not {command.lease_ttl_ms / 1000} s",
         )
@@ -98,10 +98,10 @@ def _join_rejection(settings: Settings, command: Join) -> Refused | None:
 
 def decide_renew(state: State, command: Renew) -> Decision:
     node = current(state, command.node, command.incarnation)
-    if isinstance(node, Refused):
+    if isinstance(node, Rejected):
         return Decision(node)
     if command.count <= node.count:
-        return refused(Reason.STALE, f"renewal {node.count} was applied first")
+        return rejected(Reason.STALE, f"renewal {node.count} was applied first")
     renewed = NodeChanged(replace(node, count=command.count, ttl_ms=command.ttl_ms))
     if not command.wall_ms:
         return Decision(Done(), (renewed,))
@@ -110,16 +110,16 @@ def decide_renew(state: State, command: Renew) -> Decision:
 
 def decide_expire(state: State, command: Expire) -> Decision:
     node = current(state, command.node, command.incarnation)
-    if isinstance(node, Refused):
+    if isinstance(node, Rejected):
         return Decision(node)
     if command.count != node.count:
-        return refused(Reason.STALE, f"renewal {node.count} was applied first")
+        return rejected(Reason.STALE, f"renewal {node.count} was applied first")
     return Decision(Done(), (*changes_to(state, after_loss(state, node)), *end_lease(node)))
 
 
 def decide_drain(state: State, command: Drain) -> Decision:
     node = current(state, command.node, command.incarnation)
-    if isinstance(node, Refused):
+    if isinstance(node, Rejected):
         return Decision(node)
     if node.state is NodeState.DRAINING:
         return Decision(Done())
@@ -128,7 +128,7 @@ def decide_drain(state: State, command: Drain) -> Decision:
 
 def decide_resign(state: State, command: Resign) -> Decision:
     node = current(state, command.node, command.incarnation)
-    if isinstance(node, Refused):
+    if isinstance(node, Rejected):
         return Decision(node)
     return Decision(Done(), end_lease(node))
 
@@ -155,12 +155,12 @@ def decide_describe(state: State, command: Describe) -> Decision:
     `placement.candidates` applies these rules.
     """
     node = current(state, command.node, command.incarnation)
-    if isinstance(node, Refused):
+    if isinstance(node, Rejected):
         return Decision(node)
     if labels_of(command.labels) is None:
-        return refused(Reason.INVALID, f"the labels of {command.node} are no table of short texts")
+        return rejected(Reason.INVALID, f"the labels of {command.node} are no table of short texts")
     if not 1 <= command.capacity <= CAPACITY_MAX:
-        return refused(Reason.INVALID, f"the capacity of {command.node} is not from 1 to {CAPACITY_MAX} thousandths")
+        return rejected(Reason.INVALID, f"the capacity of {command.node} is not from 1 to {CAPACITY_MAX} thousandths")
     capabilities = capabilities_of(
         command if protocol_active(state.settings, Since.APPLY_ON_DEPLOY) else replace(command, config="")
     )
@@ -193,7 +193,7 @@ def decide_cordon(state: State, command: Cordon) -> Decision:
     voters = state.settings.voters if state.settings is not None else ()
     known = sorted({*state.nodes, *(voter.name for voter in voters)})
     if command.node not in known:
-        return refused(Reason.NOT_FOUND, f"no node is called {command.node}; there are {', '.join(known)}")
+        return rejected(Reason.NOT_FOUND, f"no node is called {command.node}; there are {', '.join(known)}")
     old = state.cordons.get(command.node)
     if old is not None and old.drains == command.drains:
         return Decision(Done(unchanged=1))
@@ -205,7 +205,7 @@ def decide_uncordon(state: State, command: Uncordon) -> Decision:
     if command.node not in state.cordons:
         if command.node in state.nodes:
             return Decision(Done(unchanged=1))
-        return refused(Reason.NOT_FOUND, f"no node is called {command.node}")
+        return rejected(Reason.NOT_FOUND, f"no node is called {command.node}")
     return Decision(
         Done(updated=1), (Uncordoned(command.node), *changes_to(state, after_uncordon(state, command.node)))
     )
@@ -214,15 +214,15 @@ def decide_uncordon(state: State, command: Uncordon) -> Decision:
 def decide_forget_node(state: State, command: ForgetNode) -> Decision:
     node = state.nodes.get(command.node)
     if node is None:
-        return refused(Reason.NOT_FOUND, f"no node is called {command.node}")
+        return rejected(Reason.NOT_FOUND, f"no node is called {command.node}")
     if node.incarnation != command.incarnation:
-        return refused(Reason.STALE, f"{node.name} is at incarnation {node.incarnation}")
+        return rejected(Reason.STALE, f"{node.name} is at incarnation {node.incarnation}")
     if state.settings is not None and state.settings.voter(node.name) is not None:
-        return refused(Reason.INVALID, f"{node.name} has a vote: pydrm nodes remove {node.name}")
+        return rejected(Reason.INVALID, f"{node.name} has a vote: pydrm nodes remove {node.name}")
     if node.lives:
-        return refused(Reason.INVALID, f"{node.name} is alive: stop it first")
+        return rejected(Reason.INVALID, f"{node.name} is alive: stop it first")
     if node.name in _with_handles(state):
-        return refused(Reason.INVALID, f"{node.name} may still have resources open; try again when others hold them")
+        return rejected(Reason.INVALID, f"{node.name} may still have resources open; try again when others hold them")
     return Decision(Done(removed=1), _forget(state, [node]))
 
 

@@ -18,10 +18,10 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from pydrm.core.commands.settings import EndRecovery
-from pydrm.core.decide.decision import Decision, refused
-from pydrm.core.state.answers import Done, Reason
+from pydrm.core.decide.decision import Decision, rejected
 from pydrm.core.state.changes import RecoveryBegun, RecoveryEnded
 from pydrm.core.state.records.settings import Voter
+from pydrm.core.state.responses import Done, Reason
 from pydrm.core.state.state import State
 
 # More numbers than a lost part of the log can have allocated. The counters have room for 2**32 such skips.
@@ -42,11 +42,11 @@ def decide_begin_recovery(
     """
     settings = state.settings
     if settings is None:
-        return refused(Reason.NOT_FORMED, f"the log of {node} has no settings of a cluster")
+        return rejected(Reason.NOT_FORMED, f"the log of {node} has no settings of a cluster")
     voter = settings.voter(node)
     if voter is None or voter.replica_id != replica_id:
         names = ", ".join(voter.name for voter in settings.voters)
-        return refused(Reason.NOT_FOUND, f"{node} has no vote as replica {replica_id}; the voters are {names}")
+        return rejected(Reason.NOT_FOUND, f"{node} has no vote as replica {replica_id}; the voters are {names}")
     recovering = replace(
         settings,
         cluster_id=cluster_id,
@@ -89,9 +89,9 @@ def longest_lease_s(state: State) -> float:
 def decide_end_recovery(state: State, command: EndRecovery) -> Decision:
     settings = state.settings
     if settings is None:
-        return refused(Reason.NOT_FORMED)
+        return rejected(Reason.NOT_FORMED)
     if command.cluster_id != settings.cluster_id:
-        return refused(Reason.STALE, f"the cluster is {settings.cluster_id}, not {command.cluster_id}")
+        return rejected(Reason.STALE, f"the cluster is {settings.cluster_id}, not {command.cluster_id}")
     if not settings.recovering:
-        return refused(Reason.STALE, "the cluster is not recovering")
+        return rejected(Reason.STALE, "the cluster is not recovering")
     return Decision(Done(), (RecoveryEnded(replace(settings, recovering=False)),))

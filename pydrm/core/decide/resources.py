@@ -21,19 +21,19 @@ from msgspec.structs import replace
 from pydrm.core.commands.handles import HandleRef
 from pydrm.core.commands.resources import AddResources, ForceRelease, Move, RemoveResources
 from pydrm.core.decide.budgets import may_wait_to_connect
-from pydrm.core.decide.decision import Decision, refused
+from pydrm.core.decide.decision import Decision, rejected
 from pydrm.core.decide.draft import Draft
 from pydrm.core.decide.handoff import Trigger
 from pydrm.core.decide.placement.candidates import Candidates, accepts
 from pydrm.core.decide.placement.placement import admit
 from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
-from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import Audited, Cause
 from pydrm.core.state.records.assignments import Assignment, Holder, Phase
 from pydrm.core.state.records.audit import AuditEntry
 from pydrm.core.state.records.definitions import APPLIED, REASON_CHARACTERS_MAX, Definition, Record, SuspensionCause
 from pydrm.core.state.records.resource import WEIGHT_MAX
+from pydrm.core.state.responses import Done, Reason, Rejected
 from pydrm.core.state.state import State
 
 
@@ -41,12 +41,12 @@ def decide_add(state: State, command: AddResources, *, from_config: bool = False
     ids = [definition.id for definition in command.definitions]
     if len(set(ids)) < len(ids):
         twice = next(name for name, times in Counter(ids).items() if times > 1)
-        return refused(Reason.INVALID, f"named twice in one command: {twice}")
+        return rejected(Reason.INVALID, f"named twice in one command: {twice}")
     heavy = [definition.id for definition in command.definitions if not 1 <= definition.weight <= WEIGHT_MAX]
     if heavy:
-        return refused(Reason.INVALID, f"the weight of {heavy[0]} is not from 1 to {WEIGHT_MAX}")
+        return rejected(Reason.INVALID, f"the weight of {heavy[0]} is not from 1 to {WEIGHT_MAX}")
     owner = _owner(state, command.source)
-    if isinstance(owner, Refused):
+    if isinstance(owner, Rejected):
         return Decision(owner)
     draft = Draft(state)
     newcomers: list[Assignment] = []
@@ -62,11 +62,13 @@ def decide_add(state: State, command: AddResources, *, from_config: bool = False
         definition = given if is_as_given else replace(given, source=owner, configured=configured)
         done[_add_one(state, draft, newcomers, definition, command.if_absent)] += 1
     admit(state, draft, newcomers)
-    answer = Done(created=done["created"], updated=done["updated"], unchanged=done["unchanged"], foreign=tuple(foreign))
-    return Decision(answer, tuple(draft.changes))
+    response = Done(
+        created=done["created"], updated=done["updated"], unchanged=done["unchanged"], foreign=tuple(foreign)
+    )
+    return Decision(response, tuple(draft.changes))
 
 
-def _owner(state: State, source: HandleRef | None) -> str | Refused:
+def _owner(state: State, source: HandleRef | None) -> str | Rejected:
     """Return the owner of a command's resources: "" for the app, or the source if *source* is its current handle."""
     if source is None:
         return ""
@@ -74,9 +76,9 @@ def _owner(state: State, source: HandleRef | None) -> str | Refused:
     assignment = state.assignments.get((source.resource, source.slot))
     holder = assignment.holder if assignment is not None and assignment.phase is not Phase.REMOVING else None
     if holder is None or holder.token != source.token or not state.is_current((holder.node, holder.incarnation)):
-        return Refused(Reason.STALE, f"{source.resource} is not held under token {source.token}")
+        return Rejected(Reason.STALE, f"{source.resource} is not held under token {source.token}")
     if record is None or not record.definition.is_source:
-        return Refused(Reason.INVALID, f"{source.resource} is no source")
+        return Rejected(Reason.INVALID, f"{source.resource} is no source")
     return source.resource
 
 
@@ -138,7 +140,7 @@ def _needs_no_handle(old: Definition, new: Definition) -> bool:
 
 def decide_remove(state: State, command: RemoveResources) -> Decision:
     owner = _owner(state, command.source)
-    if isinstance(owner, Refused):
+    if isinstance(owner, Rejected):
         return Decision(owner)
     draft = Draft(state)
     missing = []
@@ -169,10 +171,10 @@ def decide_force(state: State, command: ForceRelease) -> Decision:
     key = (command.resource, command.slot)
     assignment = state.assignments.get(key)
     if assignment is None:
-        return refused(Reason.NOT_FOUND, command.resource)
+        return rejected(Reason.NOT_FOUND, command.resource)
     holder = assignment.holder
     if holder is None or holder.token != command.token:
-        return refused(Reason.STALE, f"{command.resource} is not held under token {command.token}")
+        return rejected(Reason.STALE, f"{command.resource} is not held under token {command.token}")
     draft = Draft(state)
     draft.apply_trigger(key, Trigger.FORCED, Cause.FORCED)
     number = max(state.audit, default=0) + 1
@@ -194,27 +196,27 @@ def decide_move(state: State, command: Move) -> Decision:
     key = (command.resource, 0)
     record, assignment = state.records.get(command.resource), state.assignments.get(key)
     if record is None or assignment is None or assignment.phase is Phase.REMOVING:
-        return refused(Reason.NOT_FOUND, f"there is no resource {command.resource!r}")
+        return rejected(Reason.NOT_FOUND, f"there is no resource {command.resource!r}")
     if command.node not in state.nodes:
         names = ", ".join(sorted(state.nodes))
-        return refused(Reason.NOT_FOUND, f"no node is called {command.node}; there are {names}")
+        return rejected(Reason.NOT_FOUND, f"no node is called {command.node}; there are {names}")
     if record.suspension is not None:
         cause = record.suspension.cause.value
-        return refused(Reason.INVALID, f"{command.resource} is {cause}; first: pydrm resume {quote(command.resource)}")
+        return rejected(Reason.INVALID, f"{command.resource} is {cause}; first: pydrm resume {quote(command.resource)}")
     holder = assignment.holder
     if holder is None:
-        return refused(
+        return rejected(
             Reason.STALE, f"{command.resource} has no holder yet; to see why: pydrm why {quote(command.resource)}"
         )
     if assignment.phase is not Phase.HELD:
-        return refused(Reason.STALE, f"{command.resource} is on its way from {holder.node} to another node already")
+        return rejected(Reason.STALE, f"{command.resource} is on its way from {holder.node} to another node already")
     stays = holder.node == command.node
     if stays and assignment.previous:
         return Decision(Done(unchanged=1))
     candidates = Candidates(state)
     why_not = "" if stays else candidates.why_not(assignment, command.node)
     if why_not:
-        return refused(Reason.INVALID, f"{command.node} cannot hold {command.resource}: {why_not}")
+        return rejected(Reason.INVALID, f"{command.node} cannot hold {command.resource}: {why_not}")
     draft = Draft(state)
     if not stays:
         target = Holder(command.node, candidates.nodes[command.node].incarnation, draft.number(), record.revision)

@@ -21,13 +21,13 @@ from pydrm.core.commands.settings import (
     RemoveVoter,
     StartTokens,
 )
-from pydrm.core.decide.decision import Decision, refused
+from pydrm.core.decide.decision import Decision, rejected
 from pydrm.core.decide.protocol import seen_since
 from pydrm.core.protocol_history import Since
-from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import BootstrapRecorded, Formed, SettingsChanged, TokensStarted, VotersChanged
 from pydrm.core.state.records.nodes import NodeState
 from pydrm.core.state.records.settings import Settings, Voter
+from pydrm.core.state.responses import Done, Reason, Rejected
 from pydrm.core.state.state import State
 
 LEASE_TTL_MIN_MS = 500
@@ -54,46 +54,46 @@ def decide_form(state: State, command: Form) -> Decision:
     if state.settings == settings:
         return Decision(Done())
     if state.settings is not None:
-        return refused(Reason.ALREADY_FORMED, f"as {state.settings.cluster_id}")
+        return rejected(Reason.ALREADY_FORMED, f"as {state.settings.cluster_id}")
     if not voters or command.lease_ttl_ms <= 0:
-        return refused(Reason.INVALID, "a cluster needs voters and a lease_ttl above 0")
+        return rejected(Reason.INVALID, "a cluster needs voters and a lease_ttl above 0")
     if len({voter.name for voter in voters}) < len(voters) or len({voter.replica_id for voter in voters}) < len(voters):
-        return refused(Reason.INVALID, "two voters have the same name or the same data directory")
+        return rejected(Reason.INVALID, "two voters have the same name or the same data directory")
     return Decision(Done(), (Formed(settings),))
 
 
 def decide_add_voter(state: State, command: AddVoter) -> Decision:
     settings = _at_revision(state, command.revision)
-    if isinstance(settings, Refused):
+    if isinstance(settings, Rejected):
         return Decision(settings)
     if not is_name(command.name):
-        return refused(Reason.INVALID, f'no node can be called "{command.name}"')
+        return rejected(Reason.INVALID, f'no node can be called "{command.name}"')
     if not is_name(command.replica_id):
-        return refused(Reason.INVALID, f'no replica can have the id "{command.replica_id}"')
+        return rejected(Reason.INVALID, f'no replica can have the id "{command.replica_id}"')
     if not _ADDRESS.fullmatch(command.address):
-        return refused(Reason.INVALID, f'the address of {command.name} must be host:port, not "{command.address}"')
+        return rejected(Reason.INVALID, f'the address of {command.name} must be host:port, not "{command.address}"')
     for voter in settings.voters:
         if voter.name == command.name:
-            return refused(Reason.INVALID, f"{voter.name} is a voter already, as replica {voter.replica_id}")
+            return rejected(Reason.INVALID, f"{voter.name} is a voter already, as replica {voter.replica_id}")
         if voter.replica_id == command.replica_id:
-            return refused(Reason.INVALID, f"replica {voter.replica_id} is a voter already, as {voter.name}")
+            return rejected(Reason.INVALID, f"replica {voter.replica_id} is a voter already, as {voter.name}")
     if command.incarnation and not _stays(state, command.name, command.incarnation):
-        return refused(Reason.STALE, f"{command.name} is stopping or has lost its lease")
+        return rejected(Reason.STALE, f"{command.name} is stopping or has lost its lease")
     added = Voter(command.name, command.replica_id, command.address)
     return _change_voters(settings, (*settings.voters, added))
 
 
 def decide_remove_voter(state: State, command: RemoveVoter) -> Decision:
     settings = _at_revision(state, command.revision)
-    if isinstance(settings, Refused):
+    if isinstance(settings, Rejected):
         return Decision(settings)
     voter = settings.voter(command.name)
     if voter is None:
-        return refused(Reason.NOT_FOUND, f"{command.name} is not a voter; {_named(settings)}")
+        return rejected(Reason.NOT_FOUND, f"{command.name} is not a voter; {_named(settings)}")
     if voter.replica_id != command.replica_id:
-        return refused(Reason.NOT_FOUND, f"{voter.name} is replica {voter.replica_id}, not {command.replica_id}")
+        return rejected(Reason.NOT_FOUND, f"{voter.name} is replica {voter.replica_id}, not {command.replica_id}")
     if len(settings.voters) == 1:
-        return refused(Reason.INVALID, f"{voter.name} is the last voter")
+        return rejected(Reason.INVALID, f"{voter.name} is the last voter")
     return _change_voters(settings, tuple(other for other in settings.voters if other is not voter))
 
 
@@ -101,9 +101,9 @@ def decide_confirm_log(state: State, command: ConfirmLog) -> Decision:
     settings = state.settings
     voter = settings.voter(command.name) if settings is not None else None
     if settings is None or voter is None or voter.replica_id != command.replica_id:
-        return refused(Reason.NOT_FOUND, f"{command.name} has no vote as replica {command.replica_id}")
+        return rejected(Reason.NOT_FOUND, f"{command.name} has no vote as replica {command.replica_id}")
     if command.index <= voter.confirmed:
-        return refused(Reason.STALE, f"{command.name} had entry {voter.confirmed} before")
+        return rejected(Reason.STALE, f"{command.name} had entry {voter.confirmed} before")
     confirmed = replace(voter, confirmed=command.index, process=command.process)
     voters = tuple(confirmed if other is voter else other for other in settings.voters)
     return Decision(Done(), (VotersChanged(replace(settings, voters=voters)),))
@@ -112,9 +112,9 @@ def decide_confirm_log(state: State, command: ConfirmLog) -> Decision:
 def decide_raise_protocol(state: State, command: RaiseProtocol) -> Decision:
     settings = state.settings
     if settings is None:
-        return refused(Reason.NOT_FORMED)
+        return rejected(Reason.NOT_FORMED)
     if command.to <= settings.protocol:
-        return refused(Reason.STALE, f"protocol {settings.protocol} is in force already")
+        return rejected(Reason.STALE, f"protocol {settings.protocol} is in force already")
     # A voter that is down still has its vote, and will come back. A worker that is down must join anew first.
     behind = [
         f"{name} speaks protocol {node.protocol}"
@@ -126,7 +126,7 @@ def decide_raise_protocol(state: State, command: RaiseProtocol) -> Decision:
     ways_out = [f"{', '.join(behind)}: install a newer pydrm there and start it first"] if behind else []
     ways_out += [f"{name} has a vote and never joined: start it, or pydrm nodes remove {name}" for name in absent]
     if ways_out:
-        return refused(Reason.UNSUPPORTED, "; ".join(ways_out))
+        return rejected(Reason.UNSUPPORTED, "; ".join(ways_out))
     needed = Since.PLACEMENT_CONSTRAINTS
     was_older = settings.protocol < needed and not seen_since(state, 1, needed)
     return Decision(Done(), (SettingsChanged(replace(settings, protocol=command.to), was_older),))
@@ -135,17 +135,17 @@ def decide_raise_protocol(state: State, command: RaiseProtocol) -> Decision:
 def decide_change_settings(state: State, command: ChangeSettings) -> Decision:
     settings = state.settings
     if settings is None:
-        return refused(Reason.NOT_FORMED)
+        return rejected(Reason.NOT_FORMED)
     if command.lease_ttl_ms not in (0, settings.lease_ttl_ms):
         if not LEASE_TTL_MIN_MS <= command.lease_ttl_ms <= LEASE_TTL_MAX_MS:
-            return refused(Reason.INVALID, f"lease_ttl must be from {LEASE_TTL_MIN_MS} to {LEASE_TTL_MAX_MS} ms")
+            return rejected(Reason.INVALID, f"lease_ttl must be from {LEASE_TTL_MIN_MS} to {LEASE_TTL_MAX_MS} ms")
         return Decision(Done(), (SettingsChanged(replace(settings, lease_ttl_ms=command.lease_ttl_ms)),))
     return Decision(Done())
 
 
 def decide_start_tokens(state: State, command: StartTokens) -> Decision:
     if not 1 <= command.number <= FIRST_TOKEN_MAX:
-        return refused(Reason.INVALID, f"first_token must be from 1 to {FIRST_TOKEN_MAX}")
+        return rejected(Reason.INVALID, f"first_token must be from 1 to {FIRST_TOKEN_MAX}")
     if state.next_number > 1:
         return Decision(Done(unchanged=1))
     return Decision(Done(updated=1), (TokensStarted(command.number),))
@@ -153,18 +153,18 @@ def decide_start_tokens(state: State, command: StartTokens) -> Decision:
 
 def decide_record_bootstrap(state: State, command: NoteFounding) -> Decision:
     if state.settings is None or state.settings.cluster_id != command.cluster_id:
-        return refused(Reason.STALE, f"the cluster is not {command.cluster_id}")
+        return rejected(Reason.STALE, f"the cluster is not {command.cluster_id}")
     if state.history.has_bootstrap(command.cluster_id):
         return Decision(Done(unchanged=1))
     return Decision(Done(updated=1), (BootstrapRecorded(command.cluster_id, command.recovered),))
 
 
-def _at_revision(state: State, revision: int) -> Settings | Refused:
+def _at_revision(state: State, revision: int) -> Settings | Rejected:
     settings = state.settings
     if settings is None:
-        return Refused(Reason.NOT_FORMED)
+        return Rejected(Reason.NOT_FORMED)
     if revision != settings.voters_revision:
-        return Refused(Reason.STALE, _named(settings))
+        return Rejected(Reason.STALE, _named(settings))
     return settings
 
 

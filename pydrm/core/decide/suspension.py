@@ -20,19 +20,19 @@ from msgspec.structs import replace
 
 from pydrm.core.commands.handles import GiveUp
 from pydrm.core.commands.resources import EndQuarantine, PauseResources, ResumeResources
-from pydrm.core.decide.decision import Decision, current, refused
+from pydrm.core.decide.decision import Decision, current, rejected
 from pydrm.core.decide.draft import Draft
-from pydrm.core.decide.handles import note_streak
+from pydrm.core.decide.handles import record_streak
 from pydrm.core.decide.handoff import Trigger
 from pydrm.core.decide.placement.candidates import Candidates
 from pydrm.core.decide.placement.rebalance_delay import impaired
 from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
-from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import Cause, ImpairmentChanged
 from pydrm.core.state.records.assignments import Assignment, Condition, Phase
 from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX, SELF_PAUSED, Suspension, SuspensionCause
 from pydrm.core.state.records.rebalancing import Impairment
+from pydrm.core.state.responses import Done, Reason, Rejected
 from pydrm.core.state.state import State
 
 ROUND_S = 3600
@@ -80,7 +80,7 @@ def _has_failed(assignment: Assignment) -> bool:
 
 def decide_end_quarantine(state: State, command: EndQuarantine) -> Decision:
     if state.quarantined.get(command.resource) != command.number:
-        return refused(Reason.STALE, f"{command.resource} is not in quarantine {command.number}")
+        return rejected(Reason.STALE, f"{command.resource} is not in quarantine {command.number}")
     draft = Draft(state)
     _end_suspension(draft, command.resource)
     return Decision(Done(), tuple(draft.changes))
@@ -89,7 +89,7 @@ def decide_end_quarantine(state: State, command: EndQuarantine) -> Decision:
 def decide_give_up(state: State, command: GiveUp) -> Decision:
     """Move or quarantine failing resources. Ignore those that the node no longer holds or is already releasing."""
     node = current(state, command.node, command.incarnation)
-    if isinstance(node, Refused):
+    if isinstance(node, Rejected):
         return Decision(node)
     draft = Draft(state)
     is_new = protocol_active(state.settings, Since.MOVE_FAILING)
@@ -102,7 +102,7 @@ def decide_give_up(state: State, command: GiveUp) -> Decision:
             continue
         assignment = held[0]
         if failure.streak is not None:
-            note_streak(state, draft, assignment, failure.streak)
+            record_streak(state, draft, assignment, failure.streak)
         living = tuple([incarnation for incarnation in assignment.failed if state.is_current(incarnation)])
         if is_new and failure.failing_s >= ROUND_S:
             living = ()

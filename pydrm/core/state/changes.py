@@ -11,7 +11,6 @@ import enum
 
 import msgspec
 
-from pydrm.core.state.answers import Answer
 from pydrm.core.state.event_store_changes import EventStoreChange
 from pydrm.core.state.records.assignments import Assignment
 from pydrm.core.state.records.audit import AuditEntry
@@ -23,6 +22,7 @@ from pydrm.core.state.records.failures import Failing
 from pydrm.core.state.records.nodes import Cordon, Node
 from pydrm.core.state.records.rebalancing import Impairment, RebalanceState
 from pydrm.core.state.records.settings import Settings
+from pydrm.core.state.responses import CommandResponse
 
 
 class Cause(enum.Enum):
@@ -236,11 +236,11 @@ class Audited(msgspec.Struct, frozen=True, gc=False):
     entry: AuditEntry
 
 
-class Answered(msgspec.Struct, frozen=True, gc=False):
+class ResponseRecorded(msgspec.Struct, frozen=True, gc=False):
     node: str
     incarnation: int
     sequence: int
-    answer: Answer
+    response: CommandResponse
 
 
 class FloorRaised(msgspec.Struct, frozen=True, gc=False):
@@ -288,7 +288,7 @@ Change = (
     | WatermarkDropped
     | BootstrapRecorded
     | Audited
-    | Answered
+    | ResponseRecorded
     | FloorRaised
     | SessionEnded
     | EventStoreChange

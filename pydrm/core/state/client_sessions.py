@@ -11,8 +11,8 @@ from __future__ import annotations
 
 import msgspec
 
-from pydrm.core.state.answers import Answer
 from pydrm.core.state.records.nodes import Incarnation
+from pydrm.core.state.responses import CommandResponse
 from pydrm.core.tables.table import GroupedTable, ShortTable
 
 
@@ -31,13 +31,13 @@ class Remembered(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     client: Incarnation
     sequence: int
-    answer: Answer
+    response: CommandResponse
 
     def parts(self) -> tuple[object, ...]:
-        return (self.client, self.sequence, self.answer.parts())
+        return (self.client, self.sequence, self.response.parts())
 
 
-class _Answers(GroupedTable[Incarnation, int, Remembered]):
+class _Responses(GroupedTable[Incarnation, int, Remembered]):
     __slots__ = ()
 
     def share(self) -> list[list[Remembered]]:
@@ -51,41 +51,41 @@ class Sessions:
 
     Attributes:
         floors: By client.
-        answers: By client, then by the request's sequence.
+        responses: By client, then by the request's sequence.
     """
 
     def __init__(self) -> None:
         self.floors: ShortTable[Incarnation, Floor] = ShortTable()
-        self.answers = _Answers(ShortTable)
+        self.responses = _Responses(ShortTable)
 
     @property
     def digest(self) -> tuple[int, int]:
-        return (self.floors.digest, self.answers.digest)
+        return (self.floors.digest, self.responses.digest)
 
     def clients(self) -> list[Incarnation]:
-        return sorted(set(self.floors) | set(self.answers.groups))
+        return sorted(set(self.floors) | set(self.responses.groups))
 
     def floor(self, client: Incarnation) -> int:
         entry = self.floors.get(client)
         return entry.floor if entry else 0
 
-    def answer(self, client: Incarnation, sequence: int) -> Answer | None:
+    def response_to(self, client: Incarnation, sequence: int) -> CommandResponse | None:
         """Return the cached result of a request, or None if it was not applied or the result was discarded."""
-        remembered = self.answers.get(client, sequence)
-        return remembered.answer if remembered else None
+        remembered = self.responses.get(client, sequence)
+        return remembered.response if remembered else None
 
-    def remember(self, client: Incarnation, sequence: int, answer: Answer) -> None:
-        self.answers.put(client, sequence, Remembered(client, sequence, answer))
+    def remember(self, client: Incarnation, sequence: int, response: CommandResponse) -> None:
+        self.responses.put(client, sequence, Remembered(client, sequence, response))
 
     def forget_below(self, client: Incarnation, floor: int) -> None:
-        answers = self.answers.groups.get(client)
-        if answers is not None:
+        responses = self.responses.groups.get(client)
+        if responses is not None:
             # Iterate over whichever is shorter: a floor usually rises a little, but a huge jump must not block.
             step = range(self.floor(client), floor)
-            for sequence in step if len(step) <= len(answers) else [n for n in answers if n < floor]:
-                self.answers.drop(client, sequence)
+            for sequence in step if len(step) <= len(responses) else [n for n in responses if n < floor]:
+                self.responses.drop(client, sequence)
         self.floors.put(client, Floor(client, floor))
 
     def end(self, client: Incarnation) -> None:
         self.floors.drop(client)
-        self.answers.drop_group(client)
+        self.responses.drop_group(client)

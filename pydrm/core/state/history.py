@@ -95,12 +95,12 @@ class History:
         # Lists, because most are short, and a deque takes 600 bytes.
         self._numbers: dict[str, list[int]] = {}
         # For each assignment changed by the current request: the old value, the new value and the cause.
-        self._noted: dict[AssignmentKey, tuple[Assignment | None, Assignment | None, Cause]] = {}
+        self._recorded: dict[AssignmentKey, tuple[Assignment | None, Assignment | None, Cause]] = {}
 
     @property
     def has_news(self) -> bool:
         """Whether there are changes that `write` has not processed yet."""
-        return bool(self._noted)
+        return bool(self._recorded)
 
     def of(self, resource: str) -> list[HistoryRow]:
         """Return the rows of one resource, oldest first. Thread-safe."""
@@ -130,12 +130,12 @@ class History:
                 since_ms = row.at_ms or since_ms
         return since_ms
 
-    def note(self, old: Assignment | None, new: Assignment | None, key: AssignmentKey, cause: Cause) -> None:
+    def record(self, old: Assignment | None, new: Assignment | None, key: AssignmentKey, cause: Cause) -> None:
         """Record an assignment change. Within a request, the first cause wins, except that SUSPENDED overrides it."""
-        noted = self._noted.get(key)
-        if noted is not None:
-            old, cause = noted[0], cause if cause is Cause.SUSPENDED else noted[2]
-        self._noted[key] = (old, new, cause)
+        recorded = self._recorded.get(key)
+        if recorded is not None:
+            old, cause = recorded[0], cause if cause is Cause.SUSPENDED else recorded[2]
+        self._recorded[key] = (old, new, cause)
 
     def write(
         self,
@@ -156,8 +156,8 @@ class History:
             errors: The errors that made a node give up, by resource.
             explains_reopening: Whether to record why a connection was replaced without a failure. Since protocol 4.
         """
-        noted, self._noted = self._noted, {}
-        for (resource, _), (old, new, cause) in noted.items():
+        recorded, self._recorded = self._recorded, {}
+        for (resource, _), (old, new, cause) in recorded.items():
             happened = _event_of(old, new, cause)
             if happened is None:
                 continue

@@ -22,7 +22,7 @@ class CachedFilter(Generic[K]):
         self._passed: dict[K, None] = {}
         self._basis: object = None
 
-    def note(self, key: K) -> None:
+    def record(self, key: K) -> None:
         """Mark *key* for retesting, because it is new or its record has changed."""
         self._untested[key] = None
 

@@ -100,7 +100,7 @@ class AutoBootstrap:
         self._discard = discard
         self._clock = clock
         self._voters = voters
-        self._needs_list = self._has_asked = False
+        self._needs_list = self._has_requested = False
         self._pods: list[Pod] | None = None  # the latest list, since this replica last saw a leader
         self._is_current = False  # whether it belongs to the latest probe round
         self._workloads: set[str] = set()  # that are known to run replicas
@@ -132,7 +132,7 @@ class AutoBootstrap:
         has_leader = has_quorum or (leader is not None and not rivals)
         if listed is not None:
             pods = pods if has_leader else await _with_ports(pods, probed, mine)
-            self._note_departures(pods)
+            self._record_departures(pods)
         addresses = _addresses(expected(pods, mine), mine)
         self.may_join = self.may_join or mine in (*probed.listed, *addresses)
         self.may_discard = not rivals.keys().isdisjoint(addresses)
@@ -153,7 +153,7 @@ class AutoBootstrap:
 
     async def act(self, probed: ProbeResults) -> None:
         """Form or recover the cluster if the result of `search` allows it."""
-        if not self._needs_list and not self._has_asked and await self._list_or_back_off() is None:
+        if not self._needs_list and not self._has_requested and await self._list_or_back_off() is None:
             # Otherwise a missing permission would only show in an emergency.
             _log.warning("%s", printable(self._failure), extra=event("cluster.pods"))
         if self._pods is None or not self._is_current:
@@ -229,11 +229,11 @@ class AutoBootstrap:
 
     def history_entry(self, state: State) -> NoteFounding | None:
         """Return the command that records the bootstrap, while it is possible and has not been applied."""
-        note, settings = self._unrecorded, state.settings
+        command, settings = self._unrecorded, state.settings
         # Until the recovery has ended, the state may have no current time.
-        if note is None or settings is None or settings.recovering or not supports(settings, NoteFounding):
+        if command is None or settings is None or settings.recovering or not supports(settings, NoteFounding):
             return None
-        if state.history.has_bootstrap(note.cluster_id):
+        if state.history.has_bootstrap(command.cluster_id):
             self._unrecorded = None
         return self._unrecorded
 
@@ -258,7 +258,7 @@ class AutoBootstrap:
         return pods
 
     async def _list(self) -> list[Pod]:
-        self._has_asked = True
+        self._has_requested = True
         try:
             pods = self._with_known_roles(await self._list_pods())
         except PodListFailed as error:
@@ -273,7 +273,7 @@ class AutoBootstrap:
             _log.warning(message, printable(min(odd)), extra=event("cluster.pods"))
         return pods
 
-    def _note_departures(self, pods: list[Pod]) -> None:
+    def _record_departures(self, pods: list[Pod]) -> None:
         uids = {pod.uid for pod in pods}
         gone = pods if self._pods is None else [pod for pod in self._pods if pod.uid not in uids]
         # Otherwise a frequent CronJob would restart the wait forever, and a worker's grace period would prolong it.

@@ -76,29 +76,29 @@ def plan_init(probed: ProbeResults, *, replicas: int, voters: int, replaces: str
     """Return the cluster spec of a new cluster and the addresses of its initial voters. Raises ClusterRefused."""
     former = probed.members(replaces) if replaces else {}
     if any(one.has_quorum for one in former.values()):
-        raise _refused(f"cluster {replaces} has quorum, so it cannot be replaced. Stop its replicas first")
-    _refuse_if_it_can_elect(replaces, former.values())
+        raise _rejection(f"cluster {replaces} has quorum, so it cannot be replaced. Stop its replicas first")
+    _reject_if_it_can_elect(replaces, former.values())
     listed = {probed.found[address].replica_id for address in probed.listed if address in probed.found}
     initial_voters = {at: one for at, one in probed.replicas.items() if one.replica_id in listed and at not in former}
     chosen = _spread([one for one in initial_voters.values() if one.role == "voter"], voters)
     cluster_id = _cluster_id(list(initial_voters.values()), chosen, replaces)
     for other in probed.cluster_ids:
         if other not in (cluster_id, replaces):
-            raise _refused(_already_formed(other, probed.members(other).values()))
+            raise _rejection(_already_formed(other, probed.members(other).values()))
     for address in probed.listed:
         if address in probed.failed:
-            raise _refused(
+            raise _rejection(
                 f"{address} is listed by `discover` but cannot be asked ({probed.failed[address]}). It may belong to "
                 "a running cluster. Try again when it responds or is no longer listed"
             )
     if len(initial_voters) != replicas:
         hint = probed.unresolved or "it must list all replicas, including those that are not ready"
-        raise _refused(
+        raise _rejection(
             f"expected {replicas} new replicas, but `discover` lists {len(initial_voters)}: "
             f"{', '.join(sorted(initial_voters)) or 'none'}; {hint}"
         )
     if not chosen:
-        raise _refused('all replicas have role = "worker", so none can vote')
+        raise _rejection('all replicas have role = "worker", so none can vote')
     lease_ms = max((one.lease_ttl_ms for one in former.values()), default=0)
     replaced = _replaced(replaces, former.values()) if replaces else ()
     return ClusterSpec(cluster_id, chosen, replaced, replaced_lease_ms=lease_ms), sorted(initial_voters)
@@ -111,21 +111,21 @@ def plan_recovery(probed: ProbeResults) -> tuple[ClusterSpec, str, list[str]]:
     Raises ClusterRefused.
     """
     if probed.conflict:
-        raise _refused(probed.conflict)
+        raise _rejection(probed.conflict)
     if not probed.cluster_ids and probed.silent:
-        raise _refused(f"no replica that responds has the state of a cluster; {', '.join(probed.silent)} may have it")
+        raise _rejection(f"no replica that responds has the state of a cluster; {', '.join(probed.silent)} may have it")
     if not probed.cluster_ids:
-        raise _refused("no replica has the state of a cluster. To form an empty one: pydrm init --replicas N")
+        raise _rejection("no replica has the state of a cluster. To form an empty one: pydrm init --replicas N")
     (former,) = probed.cluster_ids
     survivors = probed.members(former)
     names = {one.node for one in survivors.values()}
     if any(one.has_quorum for one in survivors.values()):
-        raise _refused(f"cluster {former} has quorum and needs no recovery")
-    _refuse_if_it_can_elect(former, survivors.values())
+        raise _rejection(f"cluster {former} has quorum and needs no recovery")
+    _reject_if_it_can_elect(former, survivors.values())
     # A stopping survivor would exit with the only copy of the new cluster's state.
     able = {at: one for at, one in survivors.items() if one.revision and not one.stopping}
     if not able:
-        raise _refused(f"no survivor of {former} can take over. Restart them, then: pydrm init --replicas N")
+        raise _rejection(f"no survivor of {former} can take over. Restart them, then: pydrm init --replicas N")
     address, chosen = max(able.items(), key=lambda item: (item[1].log_end, item[1].role == "voter", item[1].node))
     known = {voter.name: voter.address for voter in _newest_voters(survivors.values())}
     known |= {name: at for one in survivors.values() for name, at in one.nodes}
@@ -163,9 +163,9 @@ def can_elect(members: Collection[ReplicaStatus]) -> bool:
     return may_win and has_quorum(_newest_voters(members))
 
 
-def _refuse_if_it_can_elect(cluster_id: str, members: Collection[ReplicaStatus]) -> None:
+def _reject_if_it_can_elect(cluster_id: str, members: Collection[ReplicaStatus]) -> None:
     if can_elect(members):
-        raise _refused(
+        raise _rejection(
             f"a quorum of the voters of {cluster_id} is reachable. If they elect no leader, check the network between "
             "them"
         )
@@ -212,7 +212,7 @@ def _warning(former: str, chosen: str, unreachable: Sequence[str]) -> str:
     )
 
 
-def _refused(message: str) -> ClusterRefused:
+def _rejection(message: str) -> ClusterRefused:
     return ClusterRefused(message, reason="conflict")
 
 
@@ -223,24 +223,24 @@ async def collect(
     via: Coordinator, clock: Clock, spec: ClusterSpec, addresses: Collection[str], silent: Collection[str] = ()
 ) -> None:
     began = clock.now()
-    if failure := await _ask_all(via, spec, addresses, commit=False):
-        raise _refused(f"no cluster was created, because of {failure}")
+    if failure := await _send_to_all(via, spec, addresses, commit=False):
+        raise _rejection(f"no cluster was created, because of {failure}")
     late = await asyncio.gather(*(via.request(address, spec, commit=False) for address in silent))
     if any(reason != SILENT for reason in late):
-        raise _refused("no cluster was created, because a replica that was unreachable has just responded. Try again")
+        raise _rejection("no cluster was created, because a replica that was unreachable has just responded. Try again")
     if clock.now() - began > _COLLECT_S:
-        raise _refused("no cluster was created, because the replicas took too long to respond. Try again")
+        raise _rejection("no cluster was created, because the replicas took too long to respond. Try again")
 
 
 async def commit(via: Coordinator, spec: ClusterSpec, addresses: Collection[str], former: Collection[str]) -> None:
     """Have the replicas at *addresses* carry *spec* out, and then tell those of the *former* cluster to exit."""
-    if failure := await _ask_all(via, spec, addresses, commit=True):
+    if failure := await _send_to_all(via, spec, addresses, commit=True):
         raise Unavailable(f"cluster {spec.cluster_id} may be incomplete, because of {failure}. Repeat the command")
     # One that misses this learns it from its next probe.
-    await _ask_all(via, spec, former, commit=True)
+    await _send_to_all(via, spec, former, commit=True)
 
 
-async def _ask_all(via: Coordinator, spec: ClusterSpec, addresses: Collection[str], *, commit: bool) -> str:
+async def _send_to_all(via: Coordinator, spec: ClusterSpec, addresses: Collection[str], *, commit: bool) -> str:
     """Send the request to all *addresses* at once. Return the first failure, or ""."""
     reasons = await asyncio.gather(*(via.request(address, spec, commit=commit) for address in addresses))
     return next((f"{address}: {reason}" for address, reason in zip(addresses, reasons, strict=True) if reason), "")

@@ -38,7 +38,7 @@ class AppendFile(Protocol):
     def read(self) -> bytes:
         """Return the whole content."""
 
-    def cut(self, size: int) -> None:
+    def truncate(self, size: int) -> None:
         """Truncate the file to *size* bytes, durably."""
 
     def write_again(self, start: int) -> None:

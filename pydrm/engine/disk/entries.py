@@ -77,7 +77,7 @@ class LogEntries:
         self.kept.append((command, index, term))
         self._measure(command)
 
-    def cut(self, position: int) -> int:
+    def truncate(self, position: int) -> int:
         """
         Truncate the log at *position* and return the first removed index. The base is committed and never removed.
         """

@@ -17,7 +17,15 @@ import msgspec
 
 from pydrm.engine.disk.disk import AppendFile, Disk
 from pydrm.engine.disk.entries import FIRST_INDEX, Command, Entry, LogEntries
-from pydrm.engine.disk.journal_records import Added, BaseSet, CommitNoted, CutFrom, Record, TermSet, encode_record
+from pydrm.engine.disk.journal_records import (
+    Added,
+    BaseSet,
+    CommitRecorded,
+    Record,
+    TermSet,
+    TruncateFrom,
+    encode_record,
+)
 from pydrm.engine.disk.replay import Replay, SegmentRead, read_journal
 from pydrm.engine.disk.segment_format import Header, JournalDamaged, encode_batch, is_unfinished_segment
 from pydrm.system.log import event, get_logger
@@ -80,7 +88,7 @@ class Segments:
         last = read[-1]
         file = disk.open(last.path)
         try:
-            file.cut(last.size)
+            file.truncate(last.size)
             file.write_again(last.last_batch_at)
         except BaseException:
             # The file has no other owner yet.
@@ -157,7 +165,7 @@ class Journal:
         self._term = replay.term
         self._voted_for = replay.voted_for
         self._batches = replay.batches
-        self._commit_index = self._commit_noted = replay.commit_index
+        self._commit_index = self._commit_recorded = replay.commit_index
         self._unsynced: list[bytes] = []
         # Last entry, term and vote: as they are on disk, and as they are in the batch that is being written.
         self._on_disk = self._being_written = (replay.last[0], replay.term, replay.voted_for)
@@ -214,10 +222,10 @@ class Journal:
         """
         assert index >= self._commit_index
         self._entries.replace(index, term)
-        self._commit_index = self._commit_noted = index
+        self._commit_index = self._commit_recorded = index
         self._index_max = max(self._index_max, index)
         self._differs_from(0)
-        self._note(BaseSet(index, term))
+        self._record(BaseSet(index, term))
         self._raise_term(term)
 
     def align(self, index: int, term: int) -> None:
@@ -243,9 +251,9 @@ class Journal:
     def take_batch(self) -> Batch:
         """Return all changes since the last call, for `write`. On the engine's thread."""
         # A committed entry stays committed, so a stale commit index is harmless. Writing it needs no extra sync.
-        if self._commit_index != self._commit_noted:
-            self._note(CommitNoted(self._commit_index))
-            self._commit_noted = self._commit_index
+        if self._commit_index != self._commit_recorded:
+            self._record(CommitRecorded(self._commit_index))
+            self._commit_recorded = self._commit_index
         body = b"".join(self._unsynced)
         self._unsynced.clear()
         self._batches += 1
@@ -286,7 +294,7 @@ class Journal:
         self._on_disk = (min(self._on_disk[0], index), *self._on_disk[1:])
         self._being_written = (min(self._being_written[0], index), *self._being_written[1:])
 
-    def _note(self, record: Record) -> None:
+    def _record(self, record: Record) -> None:
         if self._segments is not None:
             self._unsynced.append(encode_record(record))
 
@@ -295,19 +303,19 @@ class Journal:
     def add(self, command: Command, idx: int, term: int) -> None:
         self._entries.append(command, idx, term)
         self._index_max = max(self._index_max, idx)
-        self._note(Added(command, idx, term))
+        self._record(Added(command, idx, term))
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:
         """Remove the entry at this position of the list, and all after it."""
-        cut = self._entries.cut(entryFrom)
-        self._differs_from(cut - 1)
-        self._note(CutFrom(cut))
+        first_removed = self._entries.truncate(entryFrom)
+        self._differs_from(first_removed - 1)
+        self._record(TruncateFrom(first_removed))
 
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:
         if (term, votedForNodeId) == (self._term, self._voted_for):
             return
         self._term, self._voted_for = term, votedForNodeId
-        self._note(TermSet(term, votedForNodeId))
+        self._record(TermSet(term, votedForNodeId))
 
     def getCurrentTerm(self) -> int:
         return self._term

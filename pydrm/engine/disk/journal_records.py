@@ -2,11 +2,11 @@
 The encoding of journal records, which form the body of a batch (see `segment_format`).
 
     body    records: length (u32), kind (u8), then
-            1 ENTRY  index (u64), term (u64), command
-            2 CUT    index (u64): this entry and all after it are removed
-            3 TERM   term (u64), voted (u8), name of the node that got the vote
-            4 COMMIT index (u64): known to be committed when the batch was begun; a hint that costs no sync
-            5 BASE   index (u64), term (u64): the whole log is discarded and continues after this entry
+            1 ENTRY    index (u64), term (u64), command
+            2 TRUNCATE index (u64): this entry and all after it are removed
+            3 TERM     term (u64), voted (u8), name of the node that got the vote
+            4 COMMIT   index (u64): known to be committed when the batch was begun; a hint that costs no sync
+            5 BASE     index (u64), term (u64): the whole log is discarded and continues after this entry
 
 All numbers are little-endian.
 """
@@ -22,7 +22,7 @@ _RECORD = struct.Struct("<IB")
 _INDEX = struct.Struct("<Q")
 _INDEX_AND_TERM = struct.Struct("<QQ")
 _TERM = struct.Struct("<QB")
-_KIND_ENTRY, _KIND_CUT, _KIND_TERM, _KIND_COMMIT, _KIND_BASE = 1, 2, 3, 4, 5
+_KIND_ENTRY, _KIND_TRUNCATE, _KIND_TERM, _KIND_COMMIT, _KIND_BASE = 1, 2, 3, 4, 5
 
 
 class Added(msgspec.Struct, frozen=True):
@@ -31,7 +31,7 @@ class Added(msgspec.Struct, frozen=True):
     term: int
 
 
-class CutFrom(msgspec.Struct, frozen=True):
+class TruncateFrom(msgspec.Struct, frozen=True):
     index: int
 
 
@@ -40,7 +40,7 @@ class TermSet(msgspec.Struct, frozen=True):
     voted_for: str | None
 
 
-class CommitNoted(msgspec.Struct, frozen=True):
+class CommitRecorded(msgspec.Struct, frozen=True):
     index: int
 
 
@@ -49,18 +49,18 @@ class BaseSet(msgspec.Struct, frozen=True):
     term: int
 
 
-Record = Added | CutFrom | TermSet | CommitNoted | BaseSet
+Record = Added | TruncateFrom | TermSet | CommitRecorded | BaseSet
 
 
 def encode_record(record: Record) -> bytes:
     match record:
         case Added(command, index, term):
             kind, body = _KIND_ENTRY, _INDEX_AND_TERM.pack(index, term) + command
-        case CutFrom(index):
-            kind, body = _KIND_CUT, _INDEX.pack(index)
+        case TruncateFrom(index):
+            kind, body = _KIND_TRUNCATE, _INDEX.pack(index)
         case TermSet(term, voted_for):
             kind, body = _KIND_TERM, _TERM.pack(term, voted_for is not None) + (voted_for or "").encode()
-        case CommitNoted(index):
+        case CommitRecorded(index):
             kind, body = _KIND_COMMIT, _INDEX.pack(index)
         case BaseSet(index, term):
             kind, body = _KIND_BASE, _INDEX_AND_TERM.pack(index, term)
@@ -86,13 +86,13 @@ def _decode_record(kind: int, body: memoryview) -> Record:
     if kind == _KIND_ENTRY:
         index, term = _INDEX_AND_TERM.unpack_from(body)
         return Added(bytes(body[_INDEX_AND_TERM.size :]), index, term)
-    if kind == _KIND_CUT:
-        return CutFrom(*_INDEX.unpack(body))
+    if kind == _KIND_TRUNCATE:
+        return TruncateFrom(*_INDEX.unpack(body))
     if kind == _KIND_TERM:
         term, voted = _TERM.unpack_from(body)
         return TermSet(term, str(body[_TERM.size :], "utf-8") if voted else None)
     if kind == _KIND_COMMIT:
-        return CommitNoted(*_INDEX.unpack(body))
+        return CommitRecorded(*_INDEX.unpack(body))
     if kind == _KIND_BASE:
         return BaseSet(*_INDEX_AND_TERM.unpack(body))
     raise ValueError(f"unknown record type {kind}")

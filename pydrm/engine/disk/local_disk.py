@@ -237,7 +237,7 @@ class _LocalFile:
     def read(self) -> bytes:
         return with_spare(self._file.read_bytes)
 
-    def cut(self, size: int) -> None:
+    def truncate(self, size: int) -> None:
         os.ftruncate(self._descriptor, size)
         os.lseek(self._descriptor, size, os.SEEK_SET)
         os.fsync(self._descriptor)

@@ -12,7 +12,7 @@ import msgspec
 
 from pydrm.engine.disk.disk import Disk
 from pydrm.engine.disk.entries import FIRST_INDEX, Entry
-from pydrm.engine.disk.journal_records import Added, BaseSet, CommitNoted, CutFrom, TermSet, decode_records
+from pydrm.engine.disk.journal_records import Added, BaseSet, CommitRecorded, TermSet, TruncateFrom, decode_records
 from pydrm.engine.disk.segment_format import Header, JournalDamaged, decode_header, find_batches, is_segment
 
 
@@ -67,11 +67,11 @@ class Replay(msgspec.Struct):
             match record:
                 case Added(command, index, term):
                     self._add((command, index, term))
-                case CutFrom(index):
-                    self._cut(index)
+                case TruncateFrom(index):
+                    self._truncate(index)
                 case TermSet(term, voted_for):
                     self.term, self.voted_for = term, voted_for
-                case CommitNoted(index):
+                case CommitRecorded(index):
                     self._commit(index)
                 case BaseSet(index, term):
                     self._replace(index, term)
@@ -89,7 +89,7 @@ class Replay(msgspec.Struct):
             raise ValueError(f"entry {index} is committed, but the last is {self.last[0]}")
         self.commit_index = index
 
-    def _cut(self, index: int) -> None:
+    def _truncate(self, index: int) -> None:
         if index <= self.commit_index:
             raise ValueError(f"entry {index} is truncated, but {self.commit_index} are committed")
         if index > self.last[0]:

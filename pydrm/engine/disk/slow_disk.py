@@ -42,7 +42,7 @@ class SlowDisk:
         """Return the last warning while it still applies, or ""."""
         return self._problem if now - self._warned_at <= _WARN_AGAIN_S else ""
 
-    def note(self, took_s: float, now: float) -> None:
+    def record(self, took_s: float, now: float) -> None:
         """Record a sync that finished at *now*, and warn if necessary."""
         if took_s < self.quick_s:
             return

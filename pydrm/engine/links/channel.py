@@ -150,7 +150,7 @@ class Channel:
         return b"".join(parts)
 
 
-def proven(dialling: Channel, answering: Channel) -> Certificate:
+def proven(dialling: Channel, accepting: Channel) -> Certificate:
     """
     Run an in-memory handshake between two channels, and return the certificate that *dialling* presents.
 
@@ -158,11 +158,11 @@ def proven(dialling: Channel, answering: Channel) -> Certificate:
         TlsFailed: One side rejected the other.
     """
     for _ in range(_HANDSHAKE_ROUNDS):
-        answering.receive(dialling.take())
-        dialling.receive(answering.take())
-    if answering.certificate is None:
+        accepting.receive(dialling.take())
+        dialling.receive(accepting.take())
+    if accepting.certificate is None:
         raise TlsFailed("the handshake did not complete")
-    return answering.certificate
+    return accepting.certificate
 
 
 def looks_like_tls(data: bytes) -> bool:

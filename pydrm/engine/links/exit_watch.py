@@ -107,7 +107,7 @@ class ExitWatch:
             self._reports[peer] = frame
             self._review_in(_REVIEW_SOON_S)
         elif isinstance(frame, Exited):
-            self._note_exit(frame.node, frame.nonce)
+            self._record_exit(frame.node, frame.nonce)
         else:
             process = (peer, hello.nonce)
             if process in self._watches:
@@ -196,9 +196,9 @@ class ExitWatch:
 
         while True:
             try:
-                await self._notices.offer(address, nonce, announce, partial(self._note_failure, watcher, ""))
+                await self._notices.offer(address, nonce, announce, partial(self._record_failure, watcher, ""))
             except OSError as error:
-                self._note_failure(watcher, error.strerror or str(error))
+                self._record_failure(watcher, error.strerror or str(error))
                 failures, delay_s = failures + 1, min(2 * delay_s, _RETRY_MAX_S)
                 if failures == _WARN_AFTER_FAILURES:
                     message = "fast takeover: %s cannot watch this node: %s"
@@ -207,7 +207,7 @@ class ExitWatch:
                 failures, delay_s = 0, _RETRY_S
             await asyncio.sleep(delay_s)
 
-    def _note_failure(self, watcher: _Process, failure: str) -> None:
+    def _record_failure(self, watcher: _Process, failure: str) -> None:
         self._failures.pop(watcher, None)
         if failure:
             self._failures[watcher] = failure
@@ -220,7 +220,7 @@ class ExitWatch:
 
         def exited() -> None:
             if not self._stopped:
-                self._note_exit(*process)
+                self._record_exit(*process)
                 self._tell_peers(Exited(*process))
 
         try:
@@ -231,7 +231,7 @@ class ExitWatch:
                 del self._ready[process]
                 self._review_in(_REVIEW_SOON_S)
 
-    def _note_exit(self, node: str, nonce: str) -> None:
+    def _record_exit(self, node: str, nonce: str) -> None:
         hello = self._transport.hello_of(node)
         if hello is not None and hello.nonce == nonce:
             self._transport.link_anew(node)  # an unread heartbeat would postpone the election

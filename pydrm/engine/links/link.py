@@ -18,7 +18,7 @@ from pydrm.engine.links.channel import Channel, TlsFailed, looks_like_tls
 from pydrm.engine.links.frames import (
     Frame,
     Hello,
-    Refusal,
+    Rejection,
     decode_frame,
     encode_frame,
 )
@@ -119,9 +119,9 @@ class Link(asyncio.BufferedProtocol):
             )
             self.abort()
 
-    def refuse(self, reason: str) -> None:
+    def reject(self, reason: str) -> None:
         """Send the reason, and close the link."""
-        self.send(Refusal(reason))
+        self.send(Rejection(reason))
         self.hang_up()
 
     def hang_up(self) -> None:
@@ -178,7 +178,7 @@ class Link(asyncio.BufferedProtocol):
             return
         try:
             self._buffer += data if self.channel is None else self._decrypted(self.channel, data)
-            self._cut()
+            self._force_close()
             if self.channel is not None and self.channel.ended:
                 self.hang_up()
         except (CodecError, TlsFailed, ValueError) as error:
@@ -205,7 +205,7 @@ class Link(asyncio.BufferedProtocol):
         if data and self._stream is not None:
             self._stream.write(data)
 
-    def _cut(self) -> None:
+    def _force_close(self) -> None:
         position = 0
         while self.open and len(self._buffer) - position >= _LENGTH.size:
             (length,) = _LENGTH.unpack_from(self._buffer, position)

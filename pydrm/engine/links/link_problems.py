@@ -35,7 +35,7 @@ class LinkProblems:
         """The most recent problem, or ""."""
         return next(reversed(self._problems.values()), "")
 
-    def note(self, name: str, problem: str) -> None:
+    def record(self, name: str, problem: str) -> None:
         """Record *problem* for the peer *name* until `settled` is called."""
         if self._problems.get(name) != printable(problem):  # repeated problems must not take turns in the status
             self._problems.pop(name, None)

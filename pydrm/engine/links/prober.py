@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 
 from pydrm.engine.links.channel import TlsFailed
-from pydrm.engine.links.frames import Frame, Probe, ProbeAnswer, Refusal
+from pydrm.engine.links.frames import Frame, Probe, ProbeResponse, Rejection
 from pydrm.engine.links.link import Link
 from pydrm.engine.links.link_problems import printable
 from pydrm.engine.links.tls import Tls, TlsPolicy
@@ -26,7 +26,7 @@ class Prober:
         self._tls = tls
         self._policy = policy
 
-    async def probe(self, address: str, probe: Probe, timeout_s: float) -> ProbeAnswer | str:
+    async def probe(self, address: str, probe: Probe, timeout_s: float) -> ProbeResponse | str:
         """Return the response of the node at *address*, or why there is none: `SILENT` or an error message."""
         exchange = _Exchange(probe, self._tls)
         link = Link(exchange)
@@ -48,7 +48,7 @@ class _Exchange:
     """The `LinkOwner` of one probe."""
 
     def __init__(self, probe: Probe, tls: Tls | None) -> None:
-        self.result: asyncio.Future[ProbeAnswer | str] = asyncio.get_running_loop().create_future()
+        self.result: asyncio.Future[ProbeResponse | str] = asyncio.get_running_loop().create_future()
         self._probe = probe
         self._tls = tls
 
@@ -67,9 +67,9 @@ class _Exchange:
 
     def link_received(self, link: Link, frame: Frame) -> None:
         # The other end sends its Hello on every connection.
-        if isinstance(frame, ProbeAnswer):
+        if isinstance(frame, ProbeResponse):
             self._end(link, frame)
-        elif isinstance(frame, Refusal):
+        elif isinstance(frame, Rejection):
             self._end(link, f"it rejected this node: {frame.reason}")
 
     def link_failed(self, link: Link, error: Exception) -> None:
@@ -79,7 +79,7 @@ class _Exchange:
     def link_closed(self, link: Link) -> None:
         self._end(link, SILENT)
 
-    def _end(self, link: Link, result: ProbeAnswer | str) -> None:
+    def _end(self, link: Link, result: ProbeResponse | str) -> None:
         if not self.result.done():
             self.result.set_result(printable(result) if isinstance(result, str) else result)
         link.abort()

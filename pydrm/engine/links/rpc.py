@@ -38,10 +38,10 @@ _ROOM_BYTES = 128 * 1024
 _PAUSE_S = 0.002
 _QUEUE_BYTES_MAX = 8 * MESSAGE_BYTES_MAX
 # The requests that a node serves at once. The sends of one resource may use half of this room.
-UNANSWERED_MAX = 512
-UNANSWERED_BYTES_MAX = 32 * MESSAGE_BYTES_MAX
+OUTSTANDING_MAX = 512
+OUTSTANDING_BYTES_MAX = 32 * MESSAGE_BYTES_MAX
 # A response cannot be refused and retried, so there is room for a reply of 256 KiB to every unanswered request.
-_RESPONSES_BYTES_MAX = _QUEUE_BYTES_MAX + UNANSWERED_MAX * 256 * 1024
+_RESPONSES_BYTES_MAX = _QUEUE_BYTES_MAX + OUTSTANDING_MAX * 256 * 1024
 _CHECK_S = 0.5
 
 Resolve = Callable[[bytes | BaseException], None]
@@ -58,7 +58,7 @@ class RpcMessage(msgspec.Struct, frozen=True):
     origin: str
     to: str
     number: int
-    answers: bool
+    is_response: bool
     payload: bytes = b""
     problem: str = ""
 
@@ -68,7 +68,9 @@ def pieces(message: RpcMessage) -> Iterator[RpcChunk]:
     size = len(message.payload)
     for offset in range(0, size or 1, CHUNK_BYTES_MAX):
         data = message.payload[offset : offset + CHUNK_BYTES_MAX]
-        yield RpcChunk(message.origin, message.to, message.number, message.answers, size, offset, data, message.problem)
+        yield RpcChunk(
+            message.origin, message.to, message.number, message.is_response, size, offset, data, message.problem
+        )
 
 
 def check_chunk(chunk: RpcChunk) -> None:
@@ -107,7 +109,7 @@ class Assembly:
         """
         if chunk.offset == 0 and len(chunk.data) == chunk.size:
             return _message(chunk, chunk.data)
-        key = (chunk.origin, chunk.answers, chunk.number)
+        key = (chunk.origin, chunk.is_response, chunk.number)
         if chunk.offset == 0:
             taken = sum(partial.size for partial in self._partial.values() if partial.link == link)
             if taken + chunk.size > _PARTIAL_BYTES_MAX:
@@ -133,7 +135,7 @@ class Assembly:
 
 
 def _message(chunk: RpcChunk, payload: bytes) -> RpcMessage:
-    return RpcMessage(chunk.origin, chunk.to, chunk.number, chunk.answers, payload, chunk.problem)
+    return RpcMessage(chunk.origin, chunk.to, chunk.number, chunk.is_response, payload, chunk.problem)
 
 
 class Network(Protocol):
@@ -147,7 +149,7 @@ class Network(Protocol):
 
 class RpcRequest(msgspec.Struct, frozen=True):
     """
-    A request from another node. Respond to it once with `Rpc.answer`.
+    A request from another node. Respond to it once with `Rpc.respond`.
 
     Attributes:
         via: The peer that delivered it, which also gets the response.
@@ -159,7 +161,7 @@ class RpcRequest(msgspec.Struct, frozen=True):
     payload: bytes
 
 
-class _Asked(msgspec.Struct):
+class _PendingRequest(msgspec.Struct):
     to: str
     via: str
     deadline: float
@@ -206,8 +208,8 @@ class Rpc:
         self._deliver = deliver
         # 40 bits identify the process and 22 are a counter, so an id fits into 63 bits.
         self._number = int.from_bytes(blake2b(nonce.encode(), digest_size=5).digest()) << 22
-        self._asked: dict[int, _Asked] = {}
-        self._unanswered: dict[tuple[str, int], int] = {}  # (origin, request id) -> size
+        self._pending: dict[int, _PendingRequest] = {}
+        self._outstanding: dict[tuple[str, int], int] = {}  # (origin, request id) -> size
         self._assembly = Assembly()
         self._outgoing: dict[str, _Outgoing] = {}
         self._timer: asyncio.TimerHandle | None = None
@@ -215,7 +217,7 @@ class Rpc:
 
     # --- requests and responses ---------------------------------------------------------------------------------------
 
-    def ask(self, to: str, payload: bytes, deadline: float, resolve: Resolve) -> None:
+    def request(self, to: str, payload: bytes, deadline: float, resolve: Resolve) -> None:
         """
         Send a request to the node *to*.
 
@@ -232,13 +234,13 @@ class Rpc:
         if not self._enqueue(via, len(payload), pieces(message)):
             resolve(_unsent(f"the send queue for {via} is full"))
             return
-        self._asked[self._number] = _Asked(to, via, deadline, resolve)
+        self._pending[self._number] = _PendingRequest(to, via, deadline, resolve)
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(_CHECK_S, self._expire)
 
-    def answer(self, request: RpcRequest, payload: bytes) -> None:
+    def respond(self, request: RpcRequest, payload: bytes) -> None:
         """Respond to *request*, at most once. The response is lost if the link has closed."""
-        if self._unanswered.pop((request.origin, request.number), None) is not None:
+        if self._outstanding.pop((request.origin, request.number), None) is not None:
             self._reply(request.via, request.origin, request.number, payload)
 
     # --- network events -----------------------------------------------------------------------------------------------
@@ -252,12 +254,12 @@ class Rpc:
         try:
             message = self._assembly.add(peer, chunk)
         except OverflowError:
-            self._refuse(peer, chunk, f"{self._node} has a full receive buffer")
+            self._reject(peer, chunk, f"{self._node} has a full receive buffer")
             return
         if message is None:
             return
-        if message.answers:
-            self._answered(peer, message)
+        if message.is_response:
+            self._on_response(peer, message)
         else:
             self._take(peer, message)
 
@@ -265,17 +267,17 @@ class Rpc:
         """Fail the requests sent over the link to *peer*, since they or their responses may be lost."""
         self._assembly.unlinked(peer)
         self._outgoing.pop(peer, None)
-        for number in [number for number, asked in self._asked.items() if asked.via == peer]:
-            asked = self._asked.pop(number)
-            asked.resolve(_unknown(f"the connection with {peer} was lost before {asked.to} responded"))
+        for number in [number for number, pending in self._pending.items() if pending.via == peer]:
+            pending = self._pending.pop(number)
+            pending.resolve(_unknown(f"the connection with {peer} was lost before {pending.to} responded"))
 
     def stop(self, error: BaseException) -> None:
         """Fail all pending requests with *error*."""
         self._stopped = True
         if self._timer is not None:
             self._timer.cancel()
-        asked, self._asked = self._asked, {}
-        for one in asked.values():
+        pending, self._pending = self._pending, {}
+        for one in pending.values():
             one.resolve(error)
         self._outgoing.clear()
 
@@ -295,13 +297,13 @@ class Rpc:
         if chunk.origin != peer:
             return
         if not self._is_linked(chunk.to):
-            self._refuse(peer, chunk, f"neither {peer} nor {self._node} is connected to {chunk.to}")
-        elif not self._enqueue(chunk.to, len(chunk.data), iter((chunk,)), answers=chunk.answers):
-            self._refuse(peer, chunk, f"the send queue from {self._node} to {chunk.to} is full")
+            self._reject(peer, chunk, f"neither {peer} nor {self._node} is connected to {chunk.to}")
+        elif not self._enqueue(chunk.to, len(chunk.data), iter((chunk,)), is_response=chunk.is_response):
+            self._reject(peer, chunk, f"the send queue from {self._node} to {chunk.to} is full")
 
-    def _refuse(self, peer: str, chunk: RpcChunk, problem: str) -> None:
+    def _reject(self, peer: str, chunk: RpcChunk, problem: str) -> None:
         """Reject a request at its first chunk. After that it can no longer be reported as undelivered."""
-        if chunk.offset == 0 and not chunk.answers:
+        if chunk.offset == 0 and not chunk.is_response:
             self._reply(peer, chunk.origin, chunk.number, b"", problem)
 
     def _reply(self, peer: str, to: str, number: int, payload: bytes, problem: str = "") -> None:
@@ -311,38 +313,38 @@ class Rpc:
                 return
             peer = found
         message = RpcMessage(self._node, to, number, True, payload, problem[:200])
-        self._enqueue(peer, len(payload), pieces(message), answers=True)
+        self._enqueue(peer, len(payload), pieces(message), is_response=True)
 
     def _take(self, peer: str, message: RpcMessage) -> None:
-        taken = sum(self._unanswered.values())
-        too_many = len(self._unanswered) >= UNANSWERED_MAX or taken + len(message.payload) > UNANSWERED_BYTES_MAX
+        taken = sum(self._outstanding.values())
+        too_many = len(self._outstanding) >= OUTSTANDING_MAX or taken + len(message.payload) > OUTSTANDING_BYTES_MAX
         key = (message.origin, message.number)
         if too_many or self._stopped:
             self._reply(peer, message.origin, message.number, b"", f"{self._node} has too many pending requests")
-        elif key not in self._unanswered:
-            self._unanswered[key] = len(message.payload)
+        elif key not in self._outstanding:
+            self._outstanding[key] = len(message.payload)
             self._deliver(RpcRequest(message.origin, message.number, peer, message.payload))
 
-    def _answered(self, peer: str, message: RpcMessage) -> None:
-        asked = self._asked.get(message.number)
+    def _on_response(self, peer: str, message: RpcMessage) -> None:
+        pending = self._pending.get(message.number)
         # A response must come from the target node. An error may also come from the relay.
-        if asked is None or message.origin not in ((asked.to, asked.via) if message.problem else (asked.to,)):
+        if pending is None or message.origin not in ((pending.to, pending.via) if message.problem else (pending.to,)):
             return
-        del self._asked[message.number]
-        asked.resolve(_unsent(message.problem) if message.problem else message.payload)
+        del self._pending[message.number]
+        pending.resolve(_unsent(message.problem) if message.problem else message.payload)
 
     def _expire(self) -> None:
         now = self._clock.now()
-        for number in [number for number, asked in self._asked.items() if asked.deadline <= now]:
-            asked = self._asked.pop(number)
-            asked.resolve(_unknown(f"{asked.to} did not respond in time"))
-        self._timer = asyncio.get_running_loop().call_later(_CHECK_S, self._expire) if self._asked else None
+        for number in [number for number, pending in self._pending.items() if pending.deadline <= now]:
+            pending = self._pending.pop(number)
+            pending.resolve(_unknown(f"{pending.to} did not respond in time"))
+        self._timer = asyncio.get_running_loop().call_later(_CHECK_S, self._expire) if self._pending else None
 
     # --- sending -----------------------------------------------------------------------------------------------------
 
-    def _enqueue(self, peer: str, size: int, frames: Iterator[RpcChunk], *, answers: bool = False) -> bool:
+    def _enqueue(self, peer: str, size: int, frames: Iterator[RpcChunk], *, is_response: bool = False) -> bool:
         outgoing = self._outgoing.setdefault(peer, _Outgoing())
-        if outgoing.size + size > (_RESPONSES_BYTES_MAX if answers else _QUEUE_BYTES_MAX):
+        if outgoing.size + size > (_RESPONSES_BYTES_MAX if is_response else _QUEUE_BYTES_MAX):
             return False
         outgoing.waiting.append(frames)
         outgoing.sizes.append(size)

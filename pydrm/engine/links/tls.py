@@ -68,7 +68,7 @@ class _Credentials(msgspec.Struct, frozen=True):
     """
 
     dialling: ssl.SSLContext
-    answering: ssl.SSLContext
+    accepting: ssl.SSLContext
     certificate: Certificate | None
     fault: str
 
@@ -112,7 +112,7 @@ class Tls:
         """Create a channel for a new connection, with the current credentials."""
         self.look()
         assert self._credentials is not None
-        return Channel(self._credentials.dialling if dials else self._credentials.answering, dials=dials)
+        return Channel(self._credentials.dialling if dials else self._credentials.accepting, dials=dials)
 
     def rejection_reason(self, theirs: Certificate, expected: str) -> str:
         """
@@ -160,17 +160,17 @@ class Tls:
         """Read and test the files. Raises ConfigurationError."""
         files = self._files
         dialling = context_of(ssl.PROTOCOL_TLS_CLIENT, cert=files.cert, key=files.key, ca=files.ca)
-        answering = context_of(ssl.PROTOCOL_TLS_SERVER, cert=files.cert, key=files.key, ca=files.ca)
+        accepting = context_of(ssl.PROTOCOL_TLS_SERVER, cert=files.cert, key=files.key, ca=files.ca)
         self._proved_at = self._wall()
         try:
-            mine = proven(Channel(dialling, dials=True), Channel(answering, dials=False))
+            mine = proven(Channel(dialling, dials=True), Channel(accepting, dials=False))
         except TlsFailed as failure:
-            return _Credentials(dialling, answering, None, failure.fault or f"cannot be used: {failure}")
+            return _Credentials(dialling, accepting, None, failure.fault or f"cannot be used: {failure}")
         if rejection_reason := self.rejection_reason(mine, self._node):
             raise ConfigurationError(
                 f"{files.cert}: {rejection_reason}. Make one with `{self._command}`", field="tls_cert"
             )
-        return _Credentials(dialling, answering, mine, "")
+        return _Credentials(dialling, accepting, mine, "")
 
     def _reload(self) -> None:
         assert self._credentials is not None

@@ -30,7 +30,7 @@ class Agreement:
         self._me = me
         self._digests: dict[int, dict[str, str]] = {}  # by index, then by node
 
-    def note(self, node: str, index: int, digest: str, voters: Collection[str]) -> str:
+    def record(self, node: str, index: int, digest: str, voters: Collection[str]) -> str:
         """
         Record that the state of *node* had *digest* as of entry *index*.
 
@@ -95,6 +95,6 @@ class DigestExchange:
             self.receive(self._me, digest)
 
     def receive(self, node: str, digest: StateDigest) -> None:
-        problem = self._agreement.note(node, digest.index, digest.digest, self._members.voters)
+        problem = self._agreement.record(node, digest.index, digest.digest, self._members.voters)
         if problem:
             self._failed(DrmError(f"node {self._me} cannot trust its state: {problem}. It stops; please report this"))

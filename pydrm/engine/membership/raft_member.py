@@ -221,7 +221,7 @@ class LeaderTracker:
         self._heard_at = self._up_to_date_at = float("-inf")
         self._heard_commit: tuple[float, int] | None = None
 
-    def note_append(self, now: float, commit_index: int) -> None:
+    def record_append(self, now: float, commit_index: int) -> None:
         """Record a message of this term's leader, and the commit index in it."""
         self._heard_at = now
         if self._heard_commit is None:

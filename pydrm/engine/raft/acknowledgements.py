@@ -29,7 +29,7 @@ class Acknowledgements:
         """Return the last entry that *peer* is known to have on disk; 0 if unknown."""
         return self._upto.get(peer, 0) if self._term == self._core.term else 0
 
-    def note(self, peer: str, index: int) -> None:
+    def record(self, peer: str, index: int) -> None:
         """Record that *peer* has this leader's log on disk up to *index*."""
         if self._term != self._core.term:
             self._term = self._core.term

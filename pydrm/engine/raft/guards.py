@@ -7,8 +7,8 @@ pure function of a message and the log; `raft` applies them to all incoming and 
     S1  A follower truncates its log at every append_entries, not only where terms conflict, and acknowledges more than
         the message proved (Raft, section 5.3: "delete the existing entry and all that follow it" only "if an existing
         entry conflicts").  `only_news`, `proved_only`.
-    S2  The chunks of a snapshot move the commit index over entries that were not verified.  `raft.Raft.note_leader`: a
-        snapshot chunk commits nothing.
+    S2  The chunks of a snapshot move the commit index over entries that were not verified.  `raft.Raft.record_leader`:
+        a snapshot chunk commits nothing.
     S3  At boot the whole journal is cleared unless it begins with the dump's last two entries. `journal.Journal.align`:
         the log is aligned with the snapshot before the core exists.
     S4  A diverged follower with a long log never converges with the leader.  `back_to_commit`.
@@ -90,23 +90,23 @@ def _instead(
     )
 
 
-def proved_only(answer: NextIndex, proved: int | None) -> NextIndex:
+def proved_only(response: NextIndex, proved: int | None) -> NextIndex:
     """Limit the acknowledgement to *proved*, the last index that the Append verified (S1)."""
-    if proved is None or answer.next_index <= proved + 1:
-        return answer
-    return NextIndex(answer.term, proved + 1, answer.reset, answer.success)
+    if proved is None or response.next_index <= proved + 1:
+        return response
+    return NextIndex(response.term, proved + 1, response.reset, response.success)
 
 
-def back_to_commit(answer: NextIndex, commit_index: int, last_index: int) -> NextIndex:
+def back_to_commit(response: NextIndex, commit_index: int, last_index: int) -> NextIndex:
     """Make a follower that requests a resend ask for the entries after its last committed one (S4)."""
-    if not answer.reset:
-        return answer
-    return NextIndex(answer.term, min(commit_index, last_index) + 1, reset=True, success=answer.success)
+    if not response.reset:
+        return response
+    return NextIndex(response.term, min(commit_index, last_index) + 1, reset=True, success=response.success)
 
 
-def of_this_term(answer: NextIndex, term: int) -> bool:
+def of_this_term(response: NextIndex, term: int) -> bool:
     """Return whether the response was sent to the leader of *term* rather than an earlier one (S5)."""
-    return answer.term == term
+    return response.term == term
 
 
 def acceptable(command: bytes) -> bool:

@@ -191,7 +191,7 @@ class Core:
     def set_next_index(self, peer: str, index: int) -> None:
         self._syncobj._SyncObj__raftNextIndex[self._node(peer)] = index
 
-    def set_answered_at(self, peer: str, now: float) -> None:
+    def set_responded_at(self, peer: str, now: float) -> None:
         """Record a response from *peer* at *now*, for the leader's quorum check."""
         self._syncobj._SyncObj__lastResponseTime[self._node(peer)] = now
 

@@ -22,12 +22,12 @@ from pydrm.core.command_table import COMMANDS
 from pydrm.core.commands.event_store import Publish
 from pydrm.core.commands.request import RequestId
 from pydrm.core.commands.resources import AddConfigured, AddResources, RemoveConfigured, RemoveResources
-from pydrm.core.state.answers import Answer
 from pydrm.core.state.records.nodes import Incarnation
+from pydrm.core.state.responses import CommandResponse
 from pydrm.engine.requests.window import Window
 from pydrm.errors import Unavailable
 
-Resolve = Callable[[Answer | BaseException], None]
+Resolve = Callable[[CommandResponse | BaseException], None]
 
 RETRY_S = 1.0
 _CHECK_S = 0.05
@@ -137,14 +137,14 @@ class Proposals:
         self._unsent.clear()
         return numbered
 
-    def applied(self, id: RequestId, answer: Answer) -> None:
+    def applied(self, id: RequestId, response: CommandResponse) -> None:
         """Deliver the result of a request that was applied on this node."""
         if (id.node, id.incarnation) == self._client:
             if id.sequence in self._in_window:
                 self._leave_window(id.sequence, self._now)
             proposal = self._sent.pop(id.sequence, None)
             if proposal is not None:
-                proposal.resolve(answer)
+                proposal.resolve(response)
 
     def _leave_window(self, sequence: int, applied_at: float) -> None:
         proposal = self._in_window.pop(sequence)

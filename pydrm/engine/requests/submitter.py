@@ -91,7 +91,7 @@ class Submitter:
             return
         if raft.term != self._term:
             self._term, self._term_began_at = raft.term, now
-        self._batches.note_applied(raft.applied, now, leads=raft.is_leader)
+        self._batches.record_applied(raft.applied, now, leads=raft.is_leader)
         self._batches.add(self._proposals.due(now))
         if self._batches.next_at > now and not self._batches.waits:
             return
@@ -145,7 +145,7 @@ class Batches:
         """Whether renewals are being collected."""
         return bool(self._renewals)
 
-    def note_applied(self, index: int, now: float, *, leads: bool) -> None:
+    def record_applied(self, index: int, now: float, *, leads: bool) -> None:
         """Record that the log is applied up to *index*. Call it before `due`."""
         self._applied = index
         if self._costly is not None and index >= self._costly[0]:

@@ -248,7 +248,7 @@ def _release(is_obsolete: Callable[[_Pair, _WatchedEnd], bool]) -> None:
             end.release()
 
 
-def _note_fork() -> None:
+def _record_fork() -> None:
     global _forked_at
     _forked_at = time.monotonic()
 
@@ -260,7 +260,7 @@ def _forget_parent() -> None:
     _ends.clear()
 
 
-os.register_at_fork(before=_note_fork, after_in_child=_forget_parent)
+os.register_at_fork(before=_record_fork, after_in_child=_forget_parent)
 
 
 # --- system calls ----------------------------------------------------------------------------------------------------

@@ -136,7 +136,7 @@ class SnapshotReceiver:
         try:
             file = self._snapshots.create(offer.index, offer.index_term)
         except OSError as error:
-            self._refuse(leader, offer, error)
+            self._reject(leader, offer, error)
             return
         _log.info(
             "receiving a snapshot from %s: as of entry %d, %d bytes",
@@ -177,7 +177,7 @@ class SnapshotReceiver:
             done.result()
         except OSError as error:
             self.abandon()
-            self._refuse(incoming.leader, offer, error)
+            self._reject(incoming.leader, offer, error)
             return
         if incoming.received < offer.size:
             self._send(incoming.leader, SnapshotWant(offer.term, offer.index, incoming.received))
@@ -185,7 +185,7 @@ class SnapshotReceiver:
         self._incoming = None
         self._complete(incoming.leader, offer)
 
-    def _refuse(self, leader: str, offer: SnapshotOffer, error: OSError) -> None:
+    def _reject(self, leader: str, offer: SnapshotOffer, error: OSError) -> None:
         _log.error("cannot store the snapshot from %s: %s", leader, error, extra=event("snapshot.failed"))
         self._send(leader, SnapshotDone(offer.term, offer.index, f"it cannot be written: {error}"))
 

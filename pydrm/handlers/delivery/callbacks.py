@@ -129,7 +129,7 @@ async def call(
     hold = message.hold
     if callback is None:
         drop_if_fenced(hold, counts)
-        hold.meter.note(counts.now())
+        hold.meter.record(counts.now())
         return None
     if isinstance(callback, Retried):
         reconnects = Reconnect in let_through
@@ -212,7 +212,7 @@ def _begin(hold: Hold, counts: Counts, *, is_new: bool) -> float:
     hold.call_begins()
     begun = counts.now()
     if is_new:
-        hold.meter.note(begun)
+        hold.meter.record(begun)
     # Check as late as possible: a process frozen after this check resumes with a stale fencing token.
     if not hold.valid:
         hold.call_ends()
@@ -222,7 +222,7 @@ def _begin(hold: Hold, counts: Counts, *, is_new: bool) -> float:
 
 
 def _end(hold: Hold, counts: Counts, begun: float) -> None:
-    counts.callback_seconds.note(counts.now() - begun)
+    counts.callback_seconds.record(counts.now() - begun)
     hold.running_call.end()
     hold.call_ends()
 

@@ -161,14 +161,14 @@ class Receiver(Deliverer[T, M]):
             return receiving(None)
         return self._receive_with_timers(receiving, idle_timeout_s, max_age_s)
 
-    def cut(self, why: str, by_app: bool = False) -> None:
+    def force_close(self, why: str, by_app: bool = False) -> None:
         """Abort the connection, recording *why* unless a reason is already set."""
         if not self.broken:
             self.broken, self.is_broken_by_app = why, by_app
         self._abort()
 
     def lost(self) -> FailedAttempt:
-        """Describe the connection that `cut` has aborted. The cause is not redacted."""
+        """Describe the connection that `force_close` has aborted. The cause is not redacted."""
         arose, brief = (Origin.APP, "") if self.is_broken_by_app else (None, "the connection was lost")
         return FailedAttempt(f"connection lost: {self.broken}", reached=True, arose=arose, brief=brief)
 
@@ -191,7 +191,7 @@ class Receiver(Deliverer[T, M]):
     async def _receive_with_timers(
         self, receiving: Receiving, idle_timeout_s: float | None, max_age_s: float | None
     ) -> NoReturn:
-        idle = self._idle = IdleTimer(idle_timeout_s, self.cut) if idle_timeout_s is not None else None
+        idle = self._idle = IdleTimer(idle_timeout_s, self.force_close) if idle_timeout_s is not None else None
         age = None
         if max_age_s is not None:
             why = f"the previous connection was open for {max_age_s:.0f} s"
@@ -247,7 +247,9 @@ class Receiver(Deliverer[T, M]):
                 queue.put(data)
                 self._counts.overflowed_messages += 1
             else:
-                self.cut(f"queue overflow: {self._options.queue} messages are waiting for the callback", by_app=True)
+                self.force_close(
+                    f"queue overflow: {self._options.queue} messages are waiting for the callback", by_app=True
+                )
                 raise self._closed()
 
     async def _deliver_all(self, queue: _Queue[T]) -> None:
@@ -259,7 +261,7 @@ class Receiver(Deliverer[T, M]):
         self.reconnect(str(request))
         return self._closed()
 
-    def _note(self, position: Json) -> None:
+    def _record(self, position: Json) -> None:
         if position is None:
             return
         if isinstance(position, int) and not INTEGER_MIN <= position <= INTEGER_MAX:
@@ -323,10 +325,10 @@ class IdleTimer:
     than handling the message.
     """
 
-    def __init__(self, timeout_s: float, cut: Callable[[str], None]) -> None:
+    def __init__(self, timeout_s: float, force_close: Callable[[str], None]) -> None:
         self._loop = asyncio.get_running_loop()
         self._timeout_s = timeout_s
-        self._cut = cut
+        self._force_close = force_close
         self._heard_at = self._loop.time()
         self._busy = False
         self._timer = self._loop.call_later(timeout_s, self._look)
@@ -346,6 +348,6 @@ class IdleTimer:
     def _look(self) -> None:
         left_s = self._timeout_s if self._busy else self._heard_at + self._timeout_s - self._loop.time()
         if left_s <= 0:
-            self._cut(f"no message for {self._timeout_s:g} s")
+            self._force_close(f"no message for {self._timeout_s:g} s")
         else:
             self._timer = self._loop.call_later(left_s, self._look)

@@ -558,14 +558,14 @@ async def _read(response: aiohttp.ClientResponse, bytes_max: int, *, decompress:
 
 def _wants_other_codings(headers: Mapping[str, str]) -> bool:
     """Return whether *headers* accept an encoding that `Decompressor` does not support but aiohttp may."""
-    asked = "".join(value.lower() for name, value in headers.items() if name.lower() == "accept-encoding")
-    return "br" in asked or "zstd" in asked
+    requested = "".join(value.lower() for name, value in headers.items() if name.lower() == "accept-encoding")
+    return "br" in requested or "zstd" in requested
 
 
 def _failure(error: Exception, url: str, headers: Mapping[str, str], *, sent: bool) -> RequestFailed:
-    refused = error.__cause__.answer if isinstance(error.__cause__, ProxyRefused) else None
+    rejected = error.__cause__.response if isinstance(error.__cause__, ProxyRefused) else None
     text = _without_request(_text_of(error), url, headers) if sent else _text_of(error)
-    return RequestFailed(text, sent=sent, by_proxy=refused, network_error=error)
+    return RequestFailed(text, sent=sent, by_proxy=rejected, network_error=error)
 
 
 def _without_request(text: str, url: str, headers: Mapping[str, str]) -> str:

@@ -100,4 +100,9 @@ class PageCache:
 
 def may_be_page_error(attempt: FailedAttempt) -> bool:
     """Return whether *attempt* may concern only its page, unlike an outage, a rate limit or rejected credentials."""
-    return attempt.reached and attempt.asked_s is None and not attempt.is_overload and attempt.status not in (401, 407)
+    return (
+        attempt.reached
+        and attempt.retry_after_s is None
+        and not attempt.is_overload
+        and attempt.status not in (401, 407)
+    )

@@ -40,8 +40,8 @@ def failed_response(
     if response is None:
         return FailedAttempt(cause)
     status, headers = response.status, response.headers
-    asked_s = requested_delay_s(status, lambda name: headers.get(name, ""), wall=clock.wall(), most_s=most_s)
-    return FailedAttempt(cause, status, asked_s=asked_s, reached=not by_proxy)
+    retry_after_s = requested_delay_s(status, lambda name: headers.get(name, ""), wall=clock.wall(), most_s=most_s)
+    return FailedAttempt(cause, status, retry_after_s=retry_after_s, reached=not by_proxy)
 
 
 def failed_request(
@@ -52,7 +52,7 @@ def failed_request(
     return attempt.after(error.network_error or error, is_direct=not route.proxy)
 
 
-def refusal(response: ResponseHead, clock: Clock) -> FailedAttempt:
+def rejection(response: ResponseHead, clock: Clock) -> FailedAttempt:
     """Describe the rejection of a websocket or a stream."""
     # Omit the redirect target, which may echo secrets from the request.
     redirect = ", a redirect, which is not followed" if 300 <= response.status < 400 else ""
@@ -61,7 +61,7 @@ def refusal(response: ResponseHead, clock: Clock) -> FailedAttempt:
 
 def error_for(attempt: FailedAttempt, hold: Hold, random: Random, *, has_hook: bool = False) -> HandlerError:
     """Return the redacted error for a connection that failed, and start a cooldown if it was rate limited."""
-    cause, asked_s = hold.redact(attempt.cause), attempt.asked_s
+    cause, retry_after_s = hold.redact(attempt.cause), attempt.retry_after_s
     attempt = attrs.evolve(attempt, close_reason=hold.redact(attempt.close_reason))
     if decide(attempt).step is Step.STOP:
         was_gone = hold.last_failure is not None and hold.last_failure.is_gone
@@ -69,9 +69,12 @@ def error_for(attempt: FailedAttempt, hold: Hold, random: Random, *, has_hook: b
             # The position may have expired, so the hook gets one chance to set another.
             return attempt.attach(Reconnect(cause))
         return attempt.attach(permanent(f"{cause}: permanently gone", hold))
-    if asked_s:
-        cause, asked_s = f"{cause}, retrying after {asked_s:g} s", asked_s * (1 + SPREAD * random.random())
-    attempt = attrs.evolve(attempt, cause=cause, asked_s=asked_s)
+    if retry_after_s:
+        cause, retry_after_s = (
+            f"{cause}, retrying after {retry_after_s:g} s",
+            retry_after_s * (1 + SPREAD * random.random()),
+        )
+    attempt = attrs.evolve(attempt, cause=cause, retry_after_s=retry_after_s)
     return attempt.attach(Temporary(cause, delay=hold.failed(attempt)))
 
 

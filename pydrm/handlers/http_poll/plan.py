@@ -100,8 +100,8 @@ class PollPlan:
 
 def _digest(resource: Resource) -> str:
     # Hash the unrendered templates: the fencing token differs for each holder, and secrets may be rotated.
-    asked = [resource.get(name) for name in ("url", "method", "body", "next_request")]
-    return hashlib.sha256(json.dumps(asked, sort_keys=True).encode()).hexdigest()[:16]
+    requested = [resource.get(name) for name in ("url", "method", "body", "next_request")]
+    return hashlib.sha256(json.dumps(requested, sort_keys=True).encode()).hexdigest()[:16]
 
 
 FIELDS = FieldTable(

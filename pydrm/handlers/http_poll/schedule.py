@@ -79,15 +79,15 @@ def fresh_s(headers: Mapping[str, str]) -> float:
     9111, sections 4.2.1 and 5.1). `s-maxage` is ignored because it is for shared caches. X-Poll-Interval (sent by
     GitHub) and Retry-After (often sent with 202) take precedence if they are longer.
     """
-    return max(_cached_s(headers), asked_s(headers))
+    return max(_cached_s(headers), requested_delay_s(headers))
 
 
-def asked_s(headers: Mapping[str, str]) -> float:
+def requested_delay_s(headers: Mapping[str, str]) -> float:
     """Return the seconds for which a successful response asks not to be polled again, or 0."""
-    asked = headers.get("X-Poll-Interval", "").strip()
+    requested = headers.get("X-Poll-Interval", "").strip()
     # A date is only used together with the server's Date header.
     again_s = retry_after_s(headers.get("Retry-After", ""), date=headers.get("Date", ""), wall=inf)
-    return max(float(asked) if _SECONDS.fullmatch(asked) else 0.0, again_s or 0.0)
+    return max(float(requested) if _SECONDS.fullmatch(requested) else 0.0, again_s or 0.0)
 
 
 def _cached_s(headers: Mapping[str, str]) -> float:

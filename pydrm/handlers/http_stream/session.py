@@ -52,7 +52,7 @@ class StreamSession(Receiver[Parsed, StreamEvent]):
         self.has_events = False
         self._response = response
         self._plan = plan
-        self._noted_id = plan.last_id
+        self._recorded_id = plan.last_id
         self._parsed: deque[Parsed] = deque()
         self._has_ended = False
 
@@ -93,7 +93,7 @@ class StreamSession(Receiver[Parsed, StreamEvent]):
     async def _read(self) -> list[Parsed]:
         """Wait for the next chunk and return the events that it completes. Raises StreamEnded."""
         if self.parser.too_large:
-            self.cut(f"an event is larger than max_size ({self._plan.max_size} bytes)")
+            self.force_close(f"an event is larger than max_size ({self._plan.max_size} bytes)")
             raise StreamEnded
         if self._has_ended:
             raise StreamEnded
@@ -103,7 +103,7 @@ class StreamSession(Receiver[Parsed, StreamEvent]):
                 self._has_ended = True
                 return self.parser.end(is_complete="Content-Length" in self._response.headers)
         except (RequestFailed, ValueError) as error:
-            self.cut(str(error))
+            self.force_close(str(error))
             raise StreamEnded from None
         return self.parser.feed(chunk)
 
@@ -119,11 +119,11 @@ class StreamSession(Receiver[Parsed, StreamEvent]):
         field, event_id = self._plan.position, data[2]
         if field is not None:
             if message is not None:
-                self._note(field.of(message.data))
-        elif event_id != self._noted_id:
-            self._noted_id = event_id
+                self._record(field.of(message.data))
+        elif event_id != self._recorded_id:
+            self._recorded_id = event_id
             if event_id.isprintable() or not _NOT_IN_HEADER.search(event_id):
-                self._note(event_id)
+                self._record(event_id)
             else:
                 self._warn("the position of a message cannot be saved: %s", "its id contains a control character")
 

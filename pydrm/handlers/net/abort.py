@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 
-from pydrm.agent.lease.fence import cuttable, shut
+from pydrm.agent.lease.fence import closable, shut
 from pydrm.agent.lease.unsent import close_gracefully, resets_on_close, unsent_bytes
 
 
@@ -36,7 +36,7 @@ def stop_sending(transport: asyncio.BaseTransport) -> None:
         if (sock.getsockname(), sock.getpeername()) != ends:
             return
         if is_queued:
-            shut(cuttable(sock))
+            shut(closable(sock))
         else:
             close_gracefully(sock)  # uvloop bypasses `OwnSocket.close`
 

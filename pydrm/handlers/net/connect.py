@@ -56,12 +56,12 @@ class ProxyRefused(OSError):
     A proxy rejected the CONNECT request.
 
     Attributes:
-        answer: The status and headers of its response.
+        response: The status and headers of its response.
     """
 
-    def __init__(self, answer: HttpResponse) -> None:
-        super().__init__(f"the proxy refused with HTTP status {answer.status}")
-        self.answer = answer
+    def __init__(self, response: HttpResponse) -> None:
+        super().__init__(f"the proxy refused with HTTP status {response.status}")
+        self.response = response
 
 
 @attrs.frozen
@@ -154,7 +154,7 @@ async def connect_to(
         return protocol
     tunnel = await connect_to_proxy(hold, _TunnelProtocol, proxy, timeout_s=timeout_s, shared=shared)
     try:
-        await tunnel.ask(proxy, target, look_up or resolve)
+        await tunnel.request(proxy, target, look_up or resolve)
         transport: asyncio.Transport | None = tunnel.transport
         if target.tls is not None:
             share_read_buffer(tunnel.transport.get_extra_info("socket"))
@@ -210,18 +210,18 @@ class _TunnelProtocol(asyncio.StreamReaderProtocol):
     transport: asyncio.Transport
 
     def __init__(self) -> None:
-        self._answers = asyncio.StreamReader()
-        super().__init__(self._answers)
+        self._responses = asyncio.StreamReader()
+        super().__init__(self._responses)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         self.transport = cast("asyncio.Transport", transport)
 
-    async def ask(self, proxy: Proxy, target: Target, look_up: LookUp) -> None:
+    async def request(self, proxy: Proxy, target: Target, look_up: LookUp) -> None:
         """Establish a tunnel through *proxy* to *target*. Raises OSError."""
         try:
             if proxy.scheme.startswith("socks"):
-                await socks_connect(proxy, target.host, target.port, self._answers, self.transport.write, look_up)
+                await socks_connect(proxy, target.host, target.port, self._responses, self.transport.write, look_up)
             else:
                 await self._connect_http(proxy, target)
         except (EOFError, asyncio.LimitOverrunError):
@@ -233,7 +233,7 @@ class _TunnelProtocol(asyncio.StreamReaderProtocol):
         headers = {"Host": host, **proxy_authorization(proxy)}
         lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
         self.transport.write(f"CONNECT {host} HTTP/1.1\r\n{lines}\r\n".encode())
-        first, _, rest = (await self._answers.readuntil(b"\r\n\r\n")).partition(b"\r\n")
+        first, _, rest = (await self._responses.readuntil(b"\r\n\r\n")).partition(b"\r\n")
         status = _STATUS.match(first)
         if status is None:
             raise OSError("the proxy does not speak HTTP")

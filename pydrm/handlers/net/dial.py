@@ -76,8 +76,8 @@ async def _race(guard: _Guard, left: list[Address], timeout_s: float) -> socket.
                 for task in done:
                     try:
                         task.result()
-                    except OSError as refused:
-                        error = refused
+                    except OSError as rejected:
+                        error = rejected
                         del trying[task]
                     else:
                         winner = task

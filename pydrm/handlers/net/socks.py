@@ -68,9 +68,9 @@ async def _connect_5(
         if (await read.readexactly(2))[1] != 0:
             raise OSError("the proxy rejected the username or password")
     write(b"\x05\x01\x00" + _address_5(host) + port.to_bytes(2))
-    _, refused, _, kind = await read.readexactly(4)
-    if refused:
-        raise OSError(f"the proxy refused: {_SOCKS5_ERRORS.get(refused, f'code {refused}')}")
+    _, status, _, kind = await read.readexactly(4)
+    if status:
+        raise OSError(f"the proxy refused: {_SOCKS5_ERRORS.get(status, f'code {status}')}")
     # Skip the bound address and port, which precede the tunnelled data.
     length = {1: 4, 4: 16}.get(kind) or (await read.readexactly(1))[0]
     await read.readexactly(length + 2)
@@ -85,9 +85,9 @@ async def _connect_4(
     # In SOCKS 4A, the invalid address 0.0.0.1 indicates that a hostname follows.
     packed, name = (address.packed, b"") if address is not None else (b"\0\0\0\1", host.encode("ascii") + b"\0")
     write(b"\x04\x01" + port.to_bytes(2) + packed + (proxy.username or "").encode() + b"\0" + name)
-    answer = await read.readexactly(8)
-    if answer[1] != _SOCKS4_GRANTED:
-        raise OSError(f"the proxy refused: code {answer[1]}")
+    response = await read.readexactly(8)
+    if response[1] != _SOCKS4_GRANTED:
+        raise OSError(f"the proxy refused: code {response[1]}")
 
 
 def _address_5(host: str) -> bytes:

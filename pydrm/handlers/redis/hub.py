@@ -48,7 +48,7 @@ class _Expected:
 
     word: str
     names: set[bytes]
-    answered: asyncio.Future[None]
+    replied: asyncio.Future[None]
 
 
 class RedisHub:
@@ -86,9 +86,9 @@ class RedisHub:
                 for topic in topics:
                     self._subscriptions.setdefault(topic, []).append(subscription)
                 redirects: Redirects = {}
-                for topic, answer in self._send(link, topics).items():
+                for topic, response in self._send(link, topics).items():
                     try:
-                        await answer
+                        await response
                     except Moved as moved:
                         self._forget(subscription, topic)
                         redirects.setdefault(moved.target(self._address), []).append(topic)
@@ -106,9 +106,9 @@ class RedisHub:
         alone = [(_LEAVE[topic[0]], topic[1]) for topic in subscription.topics if self._forget(subscription, topic)]
         if self._link is None or not alone:
             return
-        answers = self._send(self._link, alone).values()
+        responses = self._send(self._link, alone).values()
         if graceful:
-            await asyncio.wait(answers, timeout=LEAVE_TIMEOUT_S)
+            await asyncio.wait(responses, timeout=LEAVE_TIMEOUT_S)
 
     async def close(self) -> None:
         """Close the connection, if any. Idempotent."""
@@ -146,7 +146,7 @@ class RedisHub:
             try:
                 self._link = await RedisLink.open(self._address, hold=hold, shared=True, timeout_s=OPEN_TIMEOUT_S)
             except (ConnectionLost, CommandRefused) as error:
-                self._note_failure(error)
+                self._record_failure(error)
                 raise
             self._link.follow_primary(lambda: next((held for held in self._holds.values() if held.valid), None))
             self._opened_at = self._heard_at = self._clock.now()
@@ -161,8 +161,8 @@ class RedisHub:
             while True:
                 try:
                     self._take(await link.read())
-                except CommandRefused as refused:
-                    self._answer(refused)
+                except CommandRefused as rejected:
+                    self._complete(rejected)
                 self._heard_at = self._clock.now()
                 while self._filled:
                     await make_room(self._filled.pop())
@@ -193,18 +193,18 @@ class RedisHub:
         self._link = None
         if self._clock.now() - self._opened_at >= STABLE_S:
             self._backoff.reset()
-        self._note_failure(ConnectionLost(why))
+        self._record_failure(ConnectionLost(why))
         for sharing in self._subscriptions.values():
             for subscription in sharing:
                 subscription.lose(why)
         self._subscriptions.clear()
         while self._expected:
             expected = self._expected.popleft()
-            if not expected.answered.done():
-                expected.answered.set_exception(ConnectionLost(why))
+            if not expected.replied.done():
+                expected.replied.set_exception(ConnectionLost(why))
         await link.close()
 
-    def _note_failure(self, error: Exception) -> None:
+    def _record_failure(self, error: Exception) -> None:
         """Start the backoff, during which all resources report *error*."""
         attempt = FailedAttempt.of(error)
         self._last_failure = FailedAttempt(attempt.cause, arose=attempt.arose, brief=attempt.brief)
@@ -214,21 +214,21 @@ class RedisHub:
 
     def _send(self, link: RedisLink, topics: Sequence[Topic]) -> dict[Topic, asyncio.Future[None]]:
         """Return the reply to each command by its first topic."""
-        answers = {}
+        responses = {}
         for word in dict.fromkeys(word for word, _ in topics):
             names = [name for other, name in topics if other == word]
             # A Redis cluster accepts several sharded channels in one command only if they are in one slot.
             for group in [[name] for name in names] if word in _SHARDED else [names]:
-                answers[word, group[0]] = self._expect(word, *group)
+                responses[word, group[0]] = self._expect(word, *group)
                 link.send(word, *group)
-        return answers
+        return responses
 
     def _expect(self, word: str, *names: bytes) -> asyncio.Future[None]:
-        answered: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        replied: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         # Retrieve the exception, or asyncio would log it: not every caller awaits the reply.
-        answered.add_done_callback(lambda done: done.cancelled() or done.exception())
-        self._expected.append(_Expected(word, set(names), answered))
-        return answered
+        replied.add_done_callback(lambda done: done.cancelled() or done.exception())
+        self._expected.append(_Expected(word, set(names), replied))
+        return replied
 
     def _take(self, reply: Any) -> None:
         """Process a pushed message, a subscription confirmation, or any other reply."""
@@ -238,7 +238,7 @@ class RedisHub:
         elif isinstance(word, bytes) and word.lower().endswith(b"subscribe"):
             self._confirm(word.decode().upper(), reply[1])
         else:
-            self._answer(None)
+            self._complete(None)
 
     def _push(self, word: str, reply: list[bytes]) -> None:
         name, channel, data = reply[1], reply[-2], reply[-1]
@@ -253,24 +253,24 @@ class RedisHub:
         if first is not None and first.word == word and name in first.names:
             first.names.discard(name)
             if not first.names:
-                self._answer(None)
+                self._complete(None)
             return
         # Unsolicited: Redis Cluster moved the channel to another server.
         for topic in [topic for topic in self._subscriptions if topic[1] == name and _LEAVE[topic[0]] == word]:
             for subscription in self._subscriptions.pop(topic):
                 subscription.move(topic, self._address)
 
-    def _answer(self, refused: CommandRefused | None) -> None:
-        """Complete the oldest pending command, with the error *refused* if given."""
+    def _complete(self, rejected: CommandRefused | None) -> None:
+        """Complete the oldest pending command, with the error *rejected* if given."""
         if not self._expected:
             return
-        answered = self._expected.popleft().answered
-        if answered.done():
+        replied = self._expected.popleft().replied
+        if replied.done():
             return
-        if refused is None:
-            answered.set_result(None)
+        if rejected is None:
+            replied.set_result(None)
         else:
-            answered.set_exception(refused)
+            replied.set_exception(rejected)
 
 
 # "SUBSCRIBE", "PSUBSCRIBE" or "SSUBSCRIBE", and a channel or a pattern.

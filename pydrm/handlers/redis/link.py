@@ -72,7 +72,9 @@ class RedisLink:
                 # If the server closed the connection during a write, its error is only in `last_received`.
                 if _FULL in f"{error} {connection.last_received}":
                     # Start a cooldown: each attempt uses up a connection, and other resources would fail too.
-                    attempt = FailedAttempt(cause, asked_s=0, reached=True, arose=Origin.THIRD_PARTY, brief=_FULL_BRIEF)
+                    attempt = FailedAttempt(
+                        cause, retry_after_s=0, reached=True, arose=Origin.THIRD_PARTY, brief=_FULL_BRIEF
+                    )
                     attempt.attach(lost).delay = hold.failed(attempt)
                 raise lost from error
             raise
@@ -92,7 +94,7 @@ class RedisLink:
         if self._address.sentinels is None:
             return ""
         with contextlib.suppress(CommandRefused):
-            info = await self.ask("INFO", "replication", timeout_s=timeout_s)
+            info = await self.request("INFO", "replication", timeout_s=timeout_s)
             if isinstance(info, bytes) and (found := _REPLICATION_ID.search(info)):
                 return found[1].decode()
         return f"{self._address.host}:{self._address.port}"[-64:]
@@ -138,7 +140,7 @@ class RedisLink:
         except (RedisError, OSError) as error:
             raise ConnectionLost(f"connection lost: {self._aborted or error}") from error
 
-    async def ask(self, *words: str | bytes | int, timeout_s: float) -> Any:
+    async def request(self, *words: str | bytes | int, timeout_s: float) -> Any:
         """Send a command and return its reply. No other command may be pending. Raises the same errors as `read`."""
         self.send(*words)
         return await self.read(timeout_s)

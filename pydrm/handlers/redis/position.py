@@ -88,7 +88,7 @@ class StreamInfo:
             return Mark(NONE, self.gone)
         return Mark(start, 0)
 
-    def cut_off(self, mark: Mark) -> int:
+    def trimmed(self, mark: Mark) -> int:
         """
         Return how many entries after *mark* were removed; -1 if some were, but the number is unknown.
 

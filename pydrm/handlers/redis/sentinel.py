@@ -39,10 +39,10 @@ async def find_primary(
         ConnectionLost: No Sentinel named a primary.
         Fenced: The hold has ended.
     """
-    asked_ms = round(SystemClock().wall() * 1000)
+    requested_ms = round(SystemClock().wall() * 1000)
     login = attrs.evolve(address, database=0, username=sentinels.username, password=sentinels.password, sentinels=None)
     queries = [
-        asyncio.create_task(_ask(attrs.evolve(login, host=host, port=port), sentinels.service, hold, shared))
+        asyncio.create_task(_query(attrs.evolve(login, host=host, port=port), sentinels.service, hold, shared))
         for host, port in sentinels.servers
     ]
     votes: Counter[tuple[str, int]] = Counter()
@@ -65,7 +65,7 @@ async def find_primary(
         raise ConnectionLost(f"no primary of {sentinels.service!r} was found: {'; '.join(sorted(failures))}")
     # A tie must not depend on who replies first, or connections would keep switching.
     primary = max(votes, key=lambda primary: (votes[primary], primary))
-    return primary, asked_ms if votes[primary] * 2 > len(queries) else 0
+    return primary, requested_ms if votes[primary] * 2 > len(queries) else 0
 
 
 class Follower:
@@ -146,7 +146,7 @@ class _Check:
 _checks: dict[tuple[asyncio.AbstractEventLoop, str, RedisAddress], _Check] = {}
 
 
-async def _ask(sentinel: RedisAddress, service: str, hold: Hold, shared: bool) -> tuple[str, int]:
+async def _query(sentinel: RedisAddress, service: str, hold: Hold, shared: bool) -> tuple[str, int]:
     timeout_s = sentinel.connect_timeout_s or TIMEOUT_S
     connection = GuardedConnection(sentinel, hold, timeout_s=timeout_s, shared=shared)
     try:

@@ -163,9 +163,9 @@ class Moved(CommandRefused):
         self.host = host
         self.port = port
 
-    def target(self, asked: RedisAddress) -> RedisAddress:
+    def target(self, requested: RedisAddress) -> RedisAddress:
         """Return the address of the other node, given that of the node which has replied."""
-        return attrs.evolve(asked, host=self.host or asked.host, port=self.port, sentinels=None)
+        return attrs.evolve(requested, host=self.host or requested.host, port=self.port, sentinels=None)
 
 
 def is_installed() -> bool:

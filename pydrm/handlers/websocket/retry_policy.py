@@ -15,7 +15,7 @@ from websockets.exceptions import ConnectionClosed, InvalidStatus
 from websockets.frames import Close, CloseCode
 
 from pydrm.agent.handles.failure import FailedAttempt
-from pydrm.handlers.http.rejection import failed_response, refusal
+from pydrm.handlers.http.rejection import failed_response, rejection
 from pydrm.handlers.http.response import HttpResponse
 from pydrm.handlers.net.connect import ProxyRefused
 from pydrm.system.clock import Clock
@@ -38,16 +38,16 @@ def failed_attempt(error: Exception, open_timeout_s: float, clock: Clock) -> Fai
     """Describe *error*. The cause and the close reason may contain secrets, and must be redacted."""
     match error:
         case ConnectionClosed(rcvd=Close(code=code, reason=reason)):
-            asked_s = 0.0 if code == CloseCode.TRY_AGAIN_LATER or _RATE_LIMITED.search(reason) else None
-            return FailedAttempt(f"connection lost: {error}", None, int(code), reason, asked_s, reached=True)
+            retry_after_s = 0.0 if code == CloseCode.TRY_AGAIN_LATER or _RATE_LIMITED.search(reason) else None
+            return FailedAttempt(f"connection lost: {error}", None, int(code), reason, retry_after_s, reached=True)
         case ConnectionClosed():
             return FailedAttempt(f"connection lost: {error}", reached=True, brief="the connection was lost")
         case InvalidStatus(response=response):
             # For repeated headers, the first value wins.
             headers = Headers({name: response.headers.get_all(name)[0] for name in response.headers})
-            return refusal(HttpResponse(response.status_code, headers, b""), clock)
-        case ProxyRefused(answer=answer):
-            return failed_response(f"cannot connect: {error}", answer, clock, by_proxy=True)
+            return rejection(HttpResponse(response.status_code, headers, b""), clock)
+        case ProxyRefused(response=reply):
+            return failed_response(f"cannot connect: {error}", reply, clock, by_proxy=True)
         case TimeoutError():
             return FailedAttempt(str(error) or f"not open within {open_timeout_s:g} s")
         case _:

@@ -86,7 +86,7 @@ class Session(Receiver[str | bytes, Message]):
     def _advance(self, data: str | bytes, message: Message | None) -> None:
         field = self._endpoint.options.position
         if field is not None and message is not None:
-            self._note(field.of(message.data))
+            self._record(field.of(message.data))
 
     def _describe(self, message: Message) -> str:
         field = self._endpoint.options.position

@@ -18,9 +18,9 @@ from pydrm.core.commands.handles import HandleRef
 from pydrm.core.commands.request import Command
 from pydrm.core.commands.resources import AddResources, RemoveResources
 from pydrm.core.decide.configured import is_configured
-from pydrm.core.state.answers import Done, Reason
 from pydrm.core.state.records.definitions import Definition
 from pydrm.core.state.records.resource import Resource, flatten
+from pydrm.core.state.responses import Done, Reason
 from pydrm.engine import definition_of
 from pydrm.errors import ClusterRefused, Unavailable
 from pydrm.manager.definitions import PART_DEFINITIONS_MAX, DefinitionBuilder, checked_id, parts
@@ -103,8 +103,8 @@ class Applied:
             if source is not None:
                 try:
                     return await self._proposer.propose(command(source), left_s)
-                except ClusterRefused as refused:
-                    if refused.reason != Reason.STALE.value:
+                except ClusterRefused as rejected:
+                    if rejected.reason != Reason.STALE.value:
                         raise
             if left_s <= 0:
                 raise Unavailable(f"no node holds the source {APPLIED!r}, which owns applied resources")

@@ -16,8 +16,8 @@ from pydrm.config.budget_limits import budget_of, checked_group, host_in
 from pydrm.core.commands.budgets import EndHoldback, SetBudget
 from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
-from pydrm.core.state.answers import Reason
 from pydrm.core.state.records.budgets import CONNECTIONS_MAX, Budget
+from pydrm.core.state.responses import Reason
 from pydrm.core.state.state import State
 from pydrm.errors import ClusterRefused
 from pydrm.manager.dispatch import Timeout, forward_to_node, on_node_loop, seconds_of
@@ -108,7 +108,7 @@ class Budgets:
         group = checked_group(group, "group")
         groups = groups_limited_by(group, self._running().engine.state)
         done = [await self._proposer.propose(SetBudget(name), seconds_of(timeout)) for name in groups]
-        return any(answer.updated for answer in done)
+        return any(response.updated for response in done)
 
     @on_node_loop
     async def resume(self, group: str, *, timeout: Timeout = 10) -> bool:
@@ -126,9 +126,9 @@ class Budgets:
         for cooldown in budget.cooldowns if budget is not None else ():
             try:
                 await self._proposer.propose(EndHoldback(group, cooldown.number), seconds_of(timeout))
-            except ClusterRefused as refused:
+            except ClusterRefused as rejected:
                 # The cooldown has already ended.
-                if refused.reason != Reason.STALE.value:
+                if rejected.reason != Reason.STALE.value:
                     raise
         return budget is not None and bool(budget.cooldowns)
 

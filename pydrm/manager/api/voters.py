@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from functools import partial
 
-from pydrm.agent.reports.refusal import error_of
-from pydrm.core.state.answers import Answer, Reason, Refused
+from pydrm.agent.reports.rejection import error_of
 from pydrm.core.state.records.nodes import Role
+from pydrm.core.state.responses import CommandResponse, Reason, Rejected
 from pydrm.errors import ClusterRefused, Unavailable
 from pydrm.manager.dispatch import Timeout, forward_to_node, on_node_loop, seconds_of
 from pydrm.manager.lifecycle.node import RunningNode
@@ -78,7 +78,7 @@ class Voters:
         self._reject_identical()
         await self._change(partial(self._remove, name), seconds_of(timeout), done=lambda voters: name not in voters)
 
-    async def _remove(self, name: str, node: RunningNode, timeout: float) -> Answer:
+    async def _remove(self, name: str, node: RunningNode, timeout: float) -> CommandResponse:
         deadline = self._clock.now() + timeout
         # Without quorum the guard cannot be checked, and a proposal would be committed by whichever voter returns.
         while not (node.quorum.exists and node.has_joined):
@@ -111,21 +111,21 @@ class Voters:
         deadline = self._clock.now() + seconds_of(timeout)
         try:
             await self.remove(name, timeout=timeout)
-        except ClusterRefused as refused:
-            if refused.reason != "not-found":
+        except ClusterRefused as rejected:
+            if rejected.reason != "not-found":
                 raise
             self._reject_unknown(name)
         while True:
             try:
                 await self.add(name, timeout=deadline - self._clock.now())
                 return
-            except ClusterRefused as refused:
-                if refused.reason != "not-found":
+            except ClusterRefused as rejected:
+                if rejected.reason != "not-found":
                     raise
                 if self._clock.now() > deadline:
                     raise Unavailable(
-                        f"{name} was removed from the voters but not added again yet: {refused}"
-                    ) from refused
+                        f"{name} was removed from the voters but not added again yet: {rejected}"
+                    ) from rejected
             await self._clock.sleep(_RETRY_S)
 
     def _reject_identical(self) -> None:
@@ -158,7 +158,7 @@ class Voters:
 
     async def _change(
         self,
-        change: Callable[[RunningNode, float], Awaitable[Answer]],
+        change: Callable[[RunningNode, float], Awaitable[CommandResponse]],
         timeout: float,
         *,
         done: Callable[[list[str]], bool],
@@ -172,10 +172,10 @@ class Voters:
         """
         deadline = self._clock.now() + timeout
         while True:
-            answer = await change(self._running(), max(deadline - self._clock.now(), 0.0))
-            if not isinstance(answer, Refused):
+            response = await change(self._running(), max(deadline - self._clock.now(), 0.0))
+            if not isinstance(response, Rejected):
                 while not done(self.names()) and self._clock.now() < deadline:
                     await self._clock.sleep(_POLL_S)
                 return
-            if answer.reason is not Reason.STALE or self._clock.now() > deadline:
-                raise error_of(answer)
+            if response.reason is not Reason.STALE or self._clock.now() > deadline:
+                raise error_of(response)

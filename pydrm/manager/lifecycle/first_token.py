@@ -14,7 +14,7 @@ from pydrm.config.config import Config
 from pydrm.core.command_table import COMMANDS, supports
 from pydrm.core.commands.settings import StartTokens
 from pydrm.core.decide.settings import FIRST_TOKEN_MAX
-from pydrm.core.state.answers import Done
+from pydrm.core.state.responses import Done
 from pydrm.core.state.state import State
 from pydrm.engine import Engine
 from pydrm.errors import Unavailable
@@ -54,9 +54,9 @@ class FirstToken:
         while (state := self._engine.state).next_number == 1 and not self._has_older_nodes(state):
             left_s = deadline - self._clock.now()
             if supports(state.settings, StartTokens):
-                answer = await self._engine.propose(StartTokens(self._number()), timeout=max(left_s, 0.0))
+                response = await self._engine.propose(StartTokens(self._number()), timeout=max(left_s, 0.0))
                 # It is rejected if this node has just lost its lease.
-                if isinstance(answer, Done):
+                if isinstance(response, Done):
                     break
             if left_s <= 0:
                 raise Unavailable("first_token delays all changes to a new cluster until every voter has joined")

@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterator
 from pydrm.agent.agent import Agent
 from pydrm.config.config import Config
 from pydrm.core.commands.nodes import Drain
-from pydrm.core.state.answers import Done
 from pydrm.core.state.records.nodes import NodeState
+from pydrm.core.state.responses import Done
 from pydrm.engine import Engine
 from pydrm.errors import DrmError
 from pydrm.system.clock import Clock
@@ -82,11 +82,11 @@ class Handover:
 
     async def _propose_drain(self, node: str, incarnation: int) -> bool:
         try:
-            answer = await self._engine.propose(Drain(node, incarnation), timeout=self._config.drain_timeout)
+            response = await self._engine.propose(Drain(node, incarnation), timeout=self._config.drain_timeout)
         except DrmError as error:
             logger.warning("cannot hand over: %s", error, extra=event("node.not_handed_over", node=node))
             return False
-        return isinstance(answer, Done)
+        return isinstance(response, Done)
 
     def _takeover_possible(self) -> Iterator[bool]:
         """Yield at each step whether another node can still take over resources."""

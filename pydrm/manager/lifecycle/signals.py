@@ -35,7 +35,7 @@ ONE_SIGNAL_S = 1.0
 _received: Counter[int] = Counter()
 
 
-def note_signal(number: int) -> None:
+def record_signal(number: int) -> None:
     """Record a signal for `watch_sigterm`. Safe in a signal handler."""
     _received[signal.SIGTERM if is_sent_by_platform(number) else number] += 1
 
@@ -152,7 +152,7 @@ class _SignalListener:
             if time.monotonic() - self._at_s > ONE_SIGNAL_S:
                 os._exit(128 + number)
             return
-        note_signal(number)
+        record_signal(number)
         self.number, self._at_s = number, time.monotonic()
         try:
             self._loop.call_soon_threadsafe(self._begin)

@@ -21,7 +21,7 @@ from types import FrameType
 from typing import Any, Protocol
 
 from pydrm.errors import Unavailable
-from pydrm.manager.lifecycle.signals import ONE_SIGNAL_S, is_sent_by_platform, note_signal
+from pydrm.manager.lifecycle.signals import ONE_SIGNAL_S, is_sent_by_platform, record_signal
 from pydrm.system.log import event, get_logger
 
 _log = get_logger("pydrm.web.lifespan")
@@ -62,7 +62,7 @@ async def lifespan(
             stops.add(asyncio.create_task(manager.stop(), name="pydrm stop"))
 
     def notice(number: signal.Signals) -> None:
-        note_signal(number)
+        record_signal(number)
         on_signal()
         if hand_over_at_signal:
             loop.call_soon_threadsafe(hand_over)
@@ -101,7 +101,7 @@ async def _until_closed(manager: Startable, started: asyncio.Event) -> None:
 def _ended(started: asyncio.Event, task: asyncio.Task[None]) -> None:
     if task.cancelled() or (error := task.exception()) is None:
         return
-    then = "stopping the server" if ask_server_to_stop() else "SIGTERM has no handler, so the server keeps running"
+    then = "stopping the server" if request_server_stop() else "SIGTERM has no handler, so the server keeps running"
     # Once started, a node logs its own failure.
     level = logging.INFO if started.is_set() else logging.ERROR
     _log.log(level, "the node has failed: %s; %s", error, then, extra=event("node.ended"))
@@ -193,7 +193,7 @@ def sigterm_deferred(clean_up: Callable[[], Awaitable[None]]) -> Iterator[None]:
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
-def ask_server_to_stop() -> bool:
+def request_server_stop() -> bool:
     """
     Send SIGTERM to this process if it has a handler for it, and return whether it does.
 

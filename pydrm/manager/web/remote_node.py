@@ -18,7 +18,7 @@ from typing import Any
 from pydrm.client.client import Client
 from pydrm.client.connection import Address, Credentials, HttpConnection, HttpRequest, Unanswered
 from pydrm.errors import Unavailable
-from pydrm.monitoring.probes import ProbeAnswer
+from pydrm.monitoring.probes import ProbeResponse
 from pydrm.results import AssignmentView, HistoryEntry
 from pydrm.text.timeouts import seconds_of
 
@@ -92,16 +92,16 @@ class RemoteNode:
             else:
                 return found[-1:] if after is None else found
 
-    async def probe(self, path: str) -> ProbeAnswer:
+    async def probe(self, path: str) -> ProbeResponse:
         """Return the node's response to a probe. During a takeover by another worker, report the last readiness."""
         try:
             status, body = await asyncio.get_running_loop().run_in_executor(self._threads, self._get, path)
         except Unavailable as error:
             is_ok = path == "/livez" or (path == "/readyz" and self._was_ready)
-            return ProbeAnswer(HTTPStatus.OK if is_ok else HTTPStatus.SERVICE_UNAVAILABLE, f"{error}\n")
+            return ProbeResponse(HTTPStatus.OK if is_ok else HTTPStatus.SERVICE_UNAVAILABLE, f"{error}\n")
         if path == "/readyz":
             self._was_ready = status == HTTPStatus.OK
-        return ProbeAnswer(HTTPStatus(status), body.decode())
+        return ProbeResponse(HTTPStatus(status), body.decode())
 
     def _get(self, path: str) -> tuple[int, bytes]:
         connection = HttpConnection(self._address, Credentials(), timeout_s=_QUERY_TIMEOUT_S)

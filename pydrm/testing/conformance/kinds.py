@@ -107,7 +107,7 @@ async def _does_not_open_after_expiry(checked: Checked) -> None:
     held.lease.deadline = 0.0
     await asyncio.sleep(QUIET_S)
     assert not checked.counterpart.is_held(), "the resource was opened after the lease had expired"
-    held.handle.cut()
+    held.handle.force_close()
     await asyncio.wait({held.task})
 
 

@@ -202,7 +202,7 @@ class _File:
     def read(self) -> bytes:
         return bytes(self._content)
 
-    def cut(self, size: int) -> None:
+    def truncate(self, size: int) -> None:
         del self._content[size:]
 
     def write_again(self, start: int) -> None:

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from pydrm.core.state.records.settings import Voter
 from pydrm.engine.discovery.pods import Pod, PodListFailed
-from pydrm.engine.links.frames import Frame, Probe, ProbeAnswer, ReplicaStatus
+from pydrm.engine.links.frames import Frame, Probe, ProbeResponse, ReplicaStatus
 from pydrm.engine.links.link import Link
 from pydrm.manager.lifecycle.kubernetes import read_pods
 from pydrm.testing.simulation.host import SimHost
@@ -68,7 +68,7 @@ class SimulatedKubernetes(SimulatedReplicas):
     def start_foreign_pod(self, template: Template, *, is_silent: bool = False, has_started: bool = True) -> str:
         """Add a pod that runs no replica. It refuses connections or drops them, until `finish`."""
         name, ip = f"f{len(self._foreign) + 1}", f"127.0.3.{len(self._foreign) + 1}"
-        self._note(f"{name} of {template.workload} starts")
+        self._record(f"{name} of {template.workload} starts")
         self._foreign.add(name)
         self.network.give_address("nowhere" if is_silent else name, ip)
         self.reports[name] = Report(template, ip, has_started, has_started, GRACE_S)
@@ -86,7 +86,7 @@ class SimulatedKubernetes(SimulatedReplicas):
     def relabel(self, **changes: Any) -> None:
         """Change the pod template and the Service with one `kubectl apply`."""
         self.template = attrs.evolve(self.template, revision=self.template.revision + 1, **changes)
-        self._note(f"the selector is {self.template.selector}")
+        self._record(f"the selector is {self.template.selector}")
 
     def reboot(self, names: Collection[str], *, namespace: str = "staging") -> None:
         """Restart pods at new addresses. A cluster of the same name in *namespace* takes their former ones."""
@@ -96,7 +96,7 @@ class SimulatedKubernetes(SimulatedReplicas):
             self._moves += 1
             former, self._addresses[name] = self._ip(name), f"127.0.4.{self._moves}:{PORT}"
             self.network.give_address(name, self._ip(name))
-            self._note(f"{name} moves to {self._ip(name)}")
+            self._record(f"{name} moves to {self._ip(name)}")
             self.restart(name, after_s=self.random.uniform(0.5, 3.0))
             host = SimHost(f"{namespace}/{former}", self.scheduler, self.network, Random(self.random.random()))
             accept: Callable[[], Any] = partial(Link, _ForeignLeader(f"{former}:{PORT}", namespace))
@@ -105,14 +105,14 @@ class SimulatedKubernetes(SimulatedReplicas):
 
     def isolate_pods(self, names: Collection[str]) -> None:
         """Separate these pods from all others, including future ones, until `heal`."""
-        self._note(f"{', '.join(names)} are isolated")
+        self._record(f"{', '.join(names)} are isolated")
         self._isolated |= {*names}
         for name in self.nodes.keys() - {*names}:
             self._cut(name, names)
 
     def force_delete(self, name: str) -> None:
         """Remove the pod from the API. It is replaced at once, but runs until its grace period has passed."""
-        self._note(f"{name} is force-deleted")
+        self._record(f"{name} is force-deleted")
         self.reports.pop(name, None)
         self._kill_at[name] = min(self._kill_at.get(name, float("inf")), self.scheduler.now + GRACE_S)
 
@@ -181,8 +181,8 @@ class SimulatedKubernetes(SimulatedReplicas):
             elif node._replica is not None and node._replica._storage.directory.identity.obsolete:
                 self._with_state.discard(self._pods[name].member)
 
-    def _note_cluster(self, cluster_id: str) -> None:
-        super()._note_cluster(cluster_id)
+    def _record_cluster(self, cluster_id: str) -> None:
+        super()._record_cluster(cluster_id)
         replicas = [self.nodes[name]._replica for name in self.nodes if self.cluster_id(name) == cluster_id]
         if any(one is not None and not one._storage.directory.identity.replaces for one in replicas):
             copies = [name for name, pod in self._pods.items() if pod.member in self._with_state]
@@ -211,7 +211,7 @@ class _ForeignLeader:
             me, cluster = Voter("foreign-1", "foreign", self.address), frame.status.cluster
             leader = {"has_quorum": True, "leads": True, "voters": (me,), "revision": 1, "namespace": self.namespace}
             status = ReplicaStatus(cluster, me.name, me.replica_id, "voter", me.address, cluster_id="foreign")
-            link.send(ProbeAnswer(replace(status, **leader)))
+            link.send(ProbeResponse(replace(status, **leader)))
         link.hang_up()
 
     def link_opened(self, link: Link) -> None: ...

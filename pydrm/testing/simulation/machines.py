@@ -22,7 +22,7 @@ class Machines(Stage):
         node = self.nodes[name]
         if node.manager is not None and node.host.alive:
             return
-        self._note(f"start {name}")
+        self._record(f"start {name}")
         node.version = version or node.version
         node.host.boot()
         node.failure = None
@@ -43,70 +43,70 @@ class Machines(Stage):
 
     def kill(self, name: str) -> None:
         """Kill the process (kill -9)."""
-        self._note(f"kill {name}")
+        self._record(f"kill {name}")
         self.nodes[name].host.kill()
 
     def kill_writing(self, name: str) -> None:
         """Kill the process (kill -9) in the middle of its next write."""
-        self._note(f"kill {name} when it writes")
+        self._record(f"kill {name} when it writes")
         self.nodes[name].host.kill_writing()
 
     def power_cut(self, name: str) -> None:
         """Cut the host's power: unsynced data is lost, and peers are not notified that connections have closed."""
-        self._note(f"power cut {name}")
+        self._record(f"power cut {name}")
         self.nodes[name].host.kill(power=True)
 
     def stop(self, name: str) -> None:
         """Send SIGTERM: the node hands over its resources and leaves the cluster."""
         node = self.nodes[name]
         if node.manager is not None and node.host.alive:
-            self._note(f"stop {name}")
+            self._record(f"stop {name}")
             manager = node.manager
             node.host.app.call_soon(lambda: node.host.app.create_task(manager.stop()))
 
     def pause(self, name: str) -> None:
         """Send SIGSTOP."""
-        self._note(f"pause {name}")
+        self._record(f"pause {name}")
         self.nodes[name].host.pause()
 
     def resume(self, name: str) -> None:
         """Send SIGCONT."""
-        self._note(f"resume {name}")
+        self._record(f"resume {name}")
         self.nodes[name].host.resume()
 
     def block_app(self, name: str, seconds: float) -> None:
         """Block the event loop of *name*'s app for *seconds*."""
-        self._note(f"block {name}'s app for {seconds:.3f} s")
+        self._record(f"block {name}'s app for {seconds:.3f} s")
         self.nodes[name].host.block_app(seconds)
 
     def block_engine(self, name: str, seconds: float) -> None:
         """Block the event loop of *name*'s engine for *seconds*, while the app's loop keeps running."""
-        self._note(f"block {name}'s engine for {seconds:.3f} s")
+        self._record(f"block {name}'s engine for {seconds:.3f} s")
         self.nodes[name].host.block_engine(seconds)
 
     def starve(self, name: str, seconds: float, reading_s: float) -> None:
         """Starve *name*'s process of CPU time; see `SimHost.starve`."""
-        self._note(f"starve {name} for {seconds:.3f} s")
+        self._record(f"starve {name} for {seconds:.3f} s")
         self.nodes[name].host.starve(seconds, reading_s)
 
     def stall_disk(self, name: str, seconds: float) -> None:
         """Stall *name*'s disk for *seconds*. Writes started during the stall complete after it."""
-        self._note(f"stall {name}'s disk for {seconds:.3f} s")
+        self._record(f"stall {name}'s disk for {seconds:.3f} s")
         self.nodes[name].host.stall_disk(seconds)
 
     def slow_disk(self, name: str, seconds: float) -> None:
         """Make each sync of *name*'s disk take about *seconds*."""
-        self._note(f"{name}'s disk takes {seconds:g} s for a sync")
+        self._record(f"{name}'s disk takes {seconds:g} s for a sync")
         self.nodes[name].host.sync_s = seconds
 
     def jump_wall(self, name: str, seconds: float) -> None:
         """Move the node's wall clock by *seconds*, forward or backward."""
-        self._note(f"{name}'s wall clock jumps by {seconds:g} s")
+        self._record(f"{name}'s wall clock jumps by {seconds:g} s")
         self.nodes[name].host.wall_jump_s += seconds
 
     def set_rate(self, name: str, rate: float) -> None:
         """Make *name*'s clock advance by *rate* seconds per second of true time."""
-        self._note(f"{name}'s clock runs at {rate:.6f}")
+        self._record(f"{name}'s clock runs at {rate:.6f}")
         self.nodes[name].host.set_rate(rate)
 
     def wipe(self, name: str) -> None:
@@ -115,7 +115,7 @@ class Machines(Stage):
 
         A voter of a formed cluster must not vote again until a command has replaced it.
         """
-        self._note(f"wipe {name}")
+        self._record(f"wipe {name}")
         self.nodes[name].host.kill()
         self.nodes[name].host.disk.wipe()
         self.nodes[name].is_out = self.formed and name in self._peers
@@ -123,24 +123,24 @@ class Machines(Stage):
 
     def restore(self, name: str, backup: Mapping[Path, bytes]) -> None:
         """Kill the node and restore its disk from *backup*, as returned by `SimDisk.back_up`."""
-        self._note(f"{name}'s disk is restored from a backup")
+        self._record(f"{name}'s disk is restored from a backup")
         self.nodes[name].host.kill()
         self.nodes[name].host.disk.restore(backup)
         self.nodes[name].is_old_copy = True
 
     def fill_disk(self, name: str) -> None:
-        self._note(f"{name}'s disk is full")
+        self._record(f"{name}'s disk is full")
         self.nodes[name].host.disk.full = True
 
     def break_disk(self, name: str) -> None:
-        self._note(f"{name}'s disk fails")
+        self._record(f"{name}'s disk fails")
         self.nodes[name].host.disk.broken = True
 
     def mend_disk(self, name: str) -> None:
         """Undo `fill_disk` and `break_disk`."""
         disk = self.nodes[name].host.disk
         if disk.full or disk.broken:
-            self._note(f"{name}'s disk is repaired")
+            self._record(f"{name}'s disk is repaired")
         disk.full = disk.broken = False
 
     # --- internals ---------------------------------------------------------------------------------------------------
@@ -159,6 +159,6 @@ class Machines(Stage):
             await manager.wait_closed()
         except DrmError as error:
             node.failure = error
-            self._note(f"{node.name} fails: {error}")
-        self._note(f"{node.name} exits")
+            self._record(f"{node.name} fails: {error}")
+        self._record(f"{node.name} exits")
         node.host.kill()

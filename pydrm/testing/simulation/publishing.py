@@ -36,7 +36,7 @@ class Publishing(Stage):
         if manager is None or not node.host.alive:
             return
         # A retried event goes to the webhooks that existed at the first attempt.
-        there = self._first_asked.setdefault(
+        there = self._first_requested.setdefault(
             id,
             [
                 (name, wanted["delivery"] == "at_most_once")
@@ -44,14 +44,14 @@ class Publishing(Stage):
                 if wanted is not None and wanted.kind == "webhook" and name not in self.uncertain
             ],
         )
-        self._note(f"{via}: publish {id}")
+        self._record(f"{via}: publish {id}")
         node.asked += 1
 
         async def ask() -> None:
             try:
                 await manager.publish(TOPIC, {"id": id}, event_id=id, timeout=5)
             except DrmError as error:
-                self._note(f"{via}: publish {id}: outcome unknown: {error}")
+                self._record(f"{via}: publish {id}: outcome unknown: {error}")
             else:
                 self.published.append(id)
                 self.receiver.promised(there, id)
@@ -62,17 +62,17 @@ class Publishing(Stage):
     # --- the receiver ------------------------------------------------------------------------------------------------
 
     def receiver_refuses(self) -> None:
-        self._note("the receiver refuses connections")
+        self._record("the receiver refuses connections")
         self.receiver.refuses = True
 
     def receiver_fails(self) -> None:
-        self._note("the receiver responds with 500")
+        self._record("the receiver responds with 500")
         self.receiver.fails = True
 
     def receiver_is_silent(self) -> None:
-        self._note("the receiver does not respond")
+        self._record("the receiver does not respond")
         self.receiver.silent = True
 
     def receiver_works(self) -> None:
-        self._note("the receiver recovers")
+        self._record("the receiver recovers")
         self.receiver.works()

@@ -161,17 +161,17 @@ class SimPoster:
             raise RequestFailed("the receiver refused the connection", sent=False)
         if not hold.valid:
             raise RequestFailed("the hold is no longer valid", sent=False)
-        answered: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+        replied: asyncio.Future[int] = asyncio.get_running_loop().create_future()
 
-        def answer(status: int) -> None:
-            answered.get_loop().call_soon_threadsafe(_resolve, answered, status)
+        def response(status: int) -> None:
+            replied.get_loop().call_soon_threadsafe(_resolve, replied, status)
 
         key = (post.url.rpartition("/")[2], post.headers["webhook-id"])
         promise = Promise(once=post.fresh, ordered=bool(hold.resource.get("ordered")))
-        receiver.sent(self.host, key, promise, answer)
+        receiver.sent(self.host, key, promise, response)
         try:
             async with asyncio.timeout(post.timeout_s):
-                return Reply(await answered)
+                return Reply(await replied)
         except TimeoutError:
             raise RequestFailed(f"no response within {post.timeout_s:g} s", sent=True) from None
 
@@ -179,6 +179,6 @@ class SimPoster:
         """Do nothing: there are no connections to close."""
 
 
-def _resolve(answered: asyncio.Future[int], status: int) -> None:
-    if not answered.done():
-        answered.set_result(status)
+def _resolve(replied: asyncio.Future[int], status: int) -> None:
+    if not replied.done():
+        replied.set_result(status)

@@ -89,9 +89,9 @@ class SimulatedReleases(SimulatedCluster):
 
     def deploy(self, name: str, release: Release) -> None:
         """Stop the node gracefully. Its next process runs *release*."""
-        self._note(f"deploy {release} to {name}")
+        self._record(f"deploy {release} to {name}")
         self.deployed[name] = release
-        self._note_removable()
+        self._record_removable()
         self.stop(name)
 
     def start(self, name: str, version: Version | None = None) -> None:
@@ -122,12 +122,12 @@ class SimulatedReleases(SimulatedCluster):
     def _check_configured(self, state: State) -> None:
         for id in (id for release in self.deployed.values() for id in release.configured if id in state.records):
             self._removable.setdefault(id, False)
-        self._note_removable()
+        self._record_removable()
         for id, removable in self._removable.items():
             if not removable and id not in state.records:
                 self._judge.object(f"{id} was removed, although most nodes have it in their configuration")
 
-    def _note_removable(self) -> None:
+    def _record_removable(self) -> None:
         for id in self._removable:
             if 2 * sum(id not in release.configured for release in self.deployed.values()) > len(self.nodes):
                 self._removable[id] = True
@@ -140,7 +140,7 @@ class SimulatedReleases(SimulatedCluster):
         manager.handler(_CALLBACK_KIND, held_by(host, self.third_party, host.random, host.clock))
         if "callback" in release.features:
             manager.on_message("archive")(_archive)
-        listing = _ReleaseListing(release, self._note, host.random)
+        listing = _ReleaseListing(release, self._record, host.random)
         manager._sources.install("released", SimOrigin(listing, self.third_party, host))
 
     def _unsettled(self) -> str:

@@ -220,7 +220,7 @@ class SimulatedReplicas(SimulatedCluster):
 
     def roll_out(self, *, surge: int, all_at_once: bool = False) -> None:
         """Replace all pods. With *all_at_once*, the old ones stop together when all new ones are ready."""
-        self._note(f"rollout with surge {surge}{', all at once' if all_at_once else ''}")
+        self._record(f"rollout with surge {surge}{', all at once' if all_at_once else ''}")
         self._outdated, self._surge, self._all_at_once = set(self.nodes), surge, all_at_once
 
     def listed(self, name: str) -> list[str]:
@@ -294,11 +294,11 @@ class SimulatedReplicas(SimulatedCluster):
                 if connection.host.alive and not connection.host.app.held_up:
                     self.crashing[id] += 1
                     self._pods[connection.host.name].end = End.SUSPECT if is_suspect else End.RUN
-                    self._note(f"{id} crashes {connection.host.name}")
+                    self._record(f"{id} crashes {connection.host.name}")
                     self.kill(connection.host.name)
 
     def _exits(self, name: str, why: str) -> None:
-        self._note(f"{name}: {why}")
+        self._record(f"{name}: {why}")
         self._pods[name].end = End.RUN
 
     def _died(self, node: SimulatedNode) -> None:
@@ -427,9 +427,9 @@ class SimulatedReplicas(SimulatedCluster):
         now = self.scheduler.now
         for name, node in self.nodes.items():
             cluster_id = self.cluster_id(name)
-            self._note_member(node)
+            self._record_member(node)
             if cluster_id and cluster_id not in self.cluster_ids:
-                self._note_cluster(cluster_id)
+                self._record_cluster(cluster_id)
             settings = node.state.settings if node.state is not None else None
             if settings is not None:
                 known = self._newest.get(settings.cluster_id, settings)
@@ -446,7 +446,7 @@ class SimulatedReplicas(SimulatedCluster):
         if self.cluster_ids:
             self._look_at_quorum(self._newest.get(self.cluster_ids[-1]))
 
-    def _note_member(self, node: SimulatedNode) -> None:
+    def _record_member(self, node: SimulatedNode) -> None:
         pod = self._pods[node.name]
         if node._node is not None and pod.member != node.member_name:
             self._destroy(node.name, End.RUN if node.is_old_copy else End.CLUSTER)  # it has discarded its directory
@@ -538,8 +538,8 @@ class SimulatedReplicas(SimulatedCluster):
         """Return the pods that have the state of a voter."""
         return [name for name, pod in self._pods.items() if settings.voter(pod.member) is not None]
 
-    def _note_cluster(self, cluster_id: str) -> None:
-        self._note(f"cluster {cluster_id} exists")
+    def _record_cluster(self, cluster_id: str) -> None:
+        self._record(f"cluster {cluster_id} exists")
         if self.cluster_ids:
             if self.is_calm:
                 self._judge.object("there are two clusters, although all changes were planned")

@@ -69,15 +69,15 @@ class Requests(Stage):
         manager = node.manager
         if manager is None or not node.host.alive:
             return
-        self._note(f"{via}: {what}")
+        self._record(f"{via}: {what}")
 
         async def ask() -> None:
             try:
                 await request(manager)
             except DrmError as error:
-                self._note(f"{via}: {what}: {error}")
+                self._record(f"{via}: {what}: {error}")
             else:
-                self._note(f"{via}: {what}: done")
+                self._record(f"{via}: {what}: done")
 
         node.host.app.call_soon(lambda: node.host.app.create_task(ask()))
 
@@ -86,7 +86,7 @@ class Requests(Stage):
         manager = node.manager
         if manager is None or not node.host.alive or id in self.uncertain:
             return
-        self._note(f"{via}: {'add' if wanted else 'remove'} {id}")
+        self._record(f"{via}: {'add' if wanted else 'remove'} {id}")
         # The outcome is unknown until there is a response.
         self.uncertain.add(id)
         node.asked += 1
@@ -95,7 +95,7 @@ class Requests(Stage):
             try:
                 await request(manager)
             except DrmError as error:
-                self._note(f"{via}: {'add' if wanted else 'remove'} {id}: outcome unknown: {error}")
+                self._record(f"{via}: {'add' if wanted else 'remove'} {id}: outcome unknown: {error}")
             else:
                 self._judge.answered(node, id, wanted)
             node.asked -= 1

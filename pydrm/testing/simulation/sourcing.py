@@ -36,19 +36,19 @@ class Sourcing(Requests):
             self.third_party.may_begin_anew(id)
 
     def list_is_down(self) -> None:
-        self._note("the list is down")
+        self._record("the list is down")
         self.listing.down = True
 
     def list_lies(self, how: str) -> None:
         """Make the list return faulty responses; *how* is one of `LIES`."""
-        self._note(f"the list is {how}")
+        self._record(f"the list is {how}")
         self.listing.lies = how
 
     def list_is_late(self, seconds: float) -> None:
         """Delay the list's responses by up to *seconds*. The list may change in the meantime."""
-        self._note(f"the list is up to {seconds:.3f} s late")
+        self._record(f"the list is up to {seconds:.3f} s late")
         self.listing.late_s = seconds
 
     def list_works(self) -> None:
-        self._note("the list recovers")
+        self._record("the list recovers")
         self.listing.works()

@@ -56,23 +56,23 @@ class Stage:
         self.network = SimNetwork(self.scheduler, Random(self.random.random()))
         self.third_party = SimThirdParty(
             lambda: self.scheduler.now,
-            self._note,
+            self._record,
             call_later=self.scheduler.call_later,
             random=Random(self.random.random()).random,
         )
         self.receiver = SimReceiver(
             lambda: self.scheduler.now,
-            self._note,
+            self._record,
             call_later=self.scheduler.call_later,
             # A separate seed, so that runs without webhooks are unaffected.
             random=Random(seed + 1).random,
             states=self._states,
         )
         # A separate seed, for the same reason.
-        self.listing = SimListing(self._note, Random(seed + 2))
+        self.listing = SimListing(self._record, Random(seed + 2))
         self.kernels = SimKernels(self.scheduler, self.network, Random(seed + 3))
         self.published: list[str] = []
-        self._first_asked: dict[str, list[tuple[str, bool]]] = {}
+        self._first_requested: dict[str, list[tuple[str, bool]]] = {}
         self._lease_ttl = lease_ttl
         self._settings = {"fast_takeover": "always"} if fast_takeover else {}
         self._even_after = even_after
@@ -109,11 +109,11 @@ class Stage:
         host.kernels = self.kernels
         host.died = lambda: self._died(node)
         host._engine_stepped = lambda: self._raft_judge.check(node)
-        host.exits = lambda code, why: self._note(f"{name}: {why}")
+        host.exits = lambda code, why: self._record(f"{name}: {why}")
         return node
 
     def _died(self, node: SimulatedNode) -> None:
-        self._note(f"{node.name} is down")
+        self._record(f"{node.name} is down")
         node.asked = 0
         self.third_party.host_gone(node.host)
 
@@ -130,5 +130,5 @@ class Stage:
             manager.handler("rare", held)
         manager._sources.install("listed", SimOrigin(self.listing, self.third_party, host))
 
-    def _note(self, what: str) -> None:
+    def _record(self, what: str) -> None:
         self.trace.append(f"{self.scheduler.now:.6f} {what}")

@@ -16,7 +16,7 @@ class Surroundings(Stage):
 
     def partition(self, *groups: Sequence[str]) -> None:
         """Partition the network into *groups*. A node that is in two groups can reach both."""
-        self._note("partition " + " | ".join("".join(group) for group in groups))
+        self._record("partition " + " | ".join("".join(group) for group in groups))
         for one in self.nodes:
             for other in self.nodes:
                 if one != other and not any(one in group and other in group for group in groups):
@@ -24,28 +24,28 @@ class Surroundings(Stage):
 
     def cut(self, source: str, target: str) -> None:
         """Cut one direction of a link. Data sent during the cut arrives in one burst when the link heals."""
-        self._note(f"cut {source} -> {target}")
+        self._record(f"cut {source} -> {target}")
         self.network.cut(source, target)
 
     def join(self, source: str, target: str) -> None:
         """Restore one direction of a link."""
-        self._note(f"join {source} -> {target}")
+        self._record(f"join {source} -> {target}")
         self.network.heal(source, target)
 
     def slow(self, source: str, target: str, latency_s: float) -> None:
         """Set the latency of one direction."""
-        self._note(f"slow {source} -> {target}: {latency_s:.3f} s")
+        self._record(f"slow {source} -> {target}: {latency_s:.3f} s")
         self.network.slow(source, target, latency_s)
 
     def reset(self, one: str, other: str) -> None:
         """Break every connection between two nodes."""
-        self._note(f"reset {one} - {other}")
+        self._record(f"reset {one} - {other}")
         self.network.reset(one, other)
         self.kernels.reset(one, other)
 
     def heal(self) -> None:
         """Restore all links and their default latency."""
-        self._note("heal")
+        self._record("heal")
         for one in self.nodes:
             for other in self.nodes:
                 if one != other:
@@ -54,31 +54,31 @@ class Surroundings(Stage):
 
     def cut_outbound(self, name: str, *, drops: bool = False) -> None:
         """Block *name*'s traffic to anything but its peers. Packets are rejected, or dropped if *drops* is set."""
-        self._note(f"{name}'s outbound packets are {'dropped' if drops else 'rejected'}")
+        self._record(f"{name}'s outbound packets are {'dropped' if drops else 'rejected'}")
         self.third_party.cut(self.nodes[name].host, drops=drops)
 
     def restore_outbound(self, name: str) -> None:
         """Undo `cut_outbound`, if it is in effect."""
         if self.third_party.cut_off.pop(name, None) is not None:
-            self._note(f"{name}'s outbound network recovers")
+            self._record(f"{name}'s outbound network recovers")
 
     # --- the third party ---------------------------------------------------------------------------------------------
 
     def third_party_refuses(self) -> None:
-        self._note("the third party refuses connections")
+        self._record("the third party refuses connections")
         self.third_party.refuses = True
 
     def third_party_stalls(self) -> None:
         """Stall all requests until `third_party_works` is called. Even abandoned requests then get a response."""
-        self._note("the third party stalls")
+        self._record("the third party stalls")
         self.third_party.stalls = True
 
     def third_party_answers_late(self, seconds: float) -> None:
         """Delay each response by up to *seconds*. The third party responds even if the client has given up."""
-        self._note(f"the third party is up to {seconds:.3f} s late")
+        self._record(f"the third party is up to {seconds:.3f} s late")
         self.third_party.late_s = seconds
 
     def third_party_works(self) -> None:
-        self._note("the third party recovers")
+        self._record("the third party recovers")
         self.third_party.refuses = self.third_party.stalls = False
         self.third_party.late_s = 0.0

@@ -14,10 +14,10 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.agent.leader.budgets import BudgetWatch
 from pydrm.core.commands.budgets import EndHour, HoldBack, ReturnPermits, TakePermits
 from pydrm.core.commands.request import Command
-from pydrm.core.state.answers import Done
 from pydrm.core.state.changes import BudgetChanged
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.budgets import Budget
+from pydrm.core.state.responses import Done
 from pydrm.errors import Fenced, Permanent, Temporary
 from tests.agent.agent_cluster import Actor, AgentCluster, AgentNode, run_scenario, until
 from tests.core.build import cluster
@@ -456,7 +456,7 @@ def test_permit_granted_after_the_handle_closed_is_returned() -> None:
                 a.lose_lease()
             return False
 
-        agents.refuse = cut_before_the_grant
+        agents.reject = cut_before_the_grant
         agents.limit(API, connections=1)
         agents.add("r", group=API)
         await until(lambda: any(isinstance(command, TakePermits) for command in agents.commands))
@@ -750,11 +750,11 @@ def test_waiting_for_a_request_raises_fenced_when_the_hold_ends() -> None:
 def test_leader_rolls_the_hour_over_by_its_own_clock() -> None:
     """Counted from when this node applied the hour's first session. An hour without sessions needs no end."""
     watch = BudgetWatch()
-    watch.note(BudgetChanged(Budget(API, sessions_per_day=5, sessions=(0,), hour=7)), 50.0)
+    watch.record(BudgetChanged(Budget(API, sessions_per_day=5, sessions=(0,), hour=7)), 50.0)
     assert watch.due(10_000.0, 0.0) == []
 
-    watch.note(BudgetChanged(Budget(API, sessions_per_day=5, sessions=(1,), hour=7)), 10_000.0)
-    watch.note(BudgetChanged(Budget(API, sessions_per_day=5, sessions=(2,), hour=7)), 12_000.0)
+    watch.record(BudgetChanged(Budget(API, sessions_per_day=5, sessions=(1,), hour=7)), 10_000.0)
+    watch.record(BudgetChanged(Budget(API, sessions_per_day=5, sessions=(2,), hour=7)), 12_000.0)
     assert watch.due(13_599.0, 0.0) == []
     assert watch.due(13_600.0, None) == []
     assert watch.due(13_600.0, 0.0) == [EndHour(API, 7)]

@@ -12,7 +12,7 @@ import pytest
 from pydrm.agent.budgets.limiter import Limiter
 from pydrm.agent.budgets.shares import Shares
 from pydrm.agent.handles.hold import Hold
-from pydrm.core.state.answers import Done
+from pydrm.core.state.responses import Done
 from pydrm.errors import Temporary
 from tests.agent.agent_cluster import Actor, AgentCluster, run_scenario, until
 from tests.core.build import Cluster, cluster, numbered
@@ -57,7 +57,7 @@ def test_503_cost_is_independent_of_the_number_of_resources() -> None:
         subject = limiter(Clock())
         gates = [subject.gate((f"r{number}", 0), number, API, None) for number in range(resources)]
         assert gates[-1] is not None
-        gates[-1].note(works=True)
+        gates[-1].record(works=True)
         begun = time.thread_time()
         for gate in gates[:-1]:
             assert gate is not None
@@ -114,10 +114,10 @@ def test_removed_resource_does_not_count_as_working() -> None:
     subject = limiter(Clock())
     refused, gone = subject.gate(("r1", 0), 1, API, None), subject.gate(("r2", 0), 2, API, None)
     assert refused is not None and gone is not None
-    gone.note(works=True)
-    gone.note(works=True)
+    gone.record(works=True)
+    gone.record(works=True)
     subject.forget(2)
-    gone.note(works=True)
+    gone.record(works=True)
 
     refused.start_cooldown(None, "503", spares_others=True)
 
@@ -129,12 +129,12 @@ def test_forty_losses_among_a_thousand_open_connections_delay_none() -> None:
     gates = [subject.gate((f"r{number}", 0), number, API, None) for number in range(1000)]
     for gate in gates:
         assert gate is not None
-        gate.note(works=True)
+        gate.record(works=True)
 
     for gate in gates[:40]:
         assert gate is not None
         gate.lost()
-        gate.note(works=False)
+        gate.record(works=False)
 
     assert not any(gate is None or gate.pause_s for gate in gates)
 
@@ -161,14 +161,14 @@ def test_rate_limits_without_a_delay_use_exponential_backoff_with_jitter() -> No
 def test_ended_cooldown_is_not_restarted_in_full_after_a_restart() -> None:
     """The next rejection without a delay starts a new cooldown, as the latest of a consecutive series."""
     clock, machine = Clock(), cluster("a")
-    answer = machine.start_cooldown(API, 3_600_000)
-    assert isinstance(answer, Done)
+    response = machine.start_cooldown(API, 3_600_000)
+    assert isinstance(response, Done)
     restarted = limiter(clock, machine)
     restarted.changed(API)
     gate = restarted.gate(("r1", 0), 1, API, None)
     assert gate is not None
     clock.time += 60
-    machine.end_cooldown(API, answer.number)
+    machine.end_cooldown(API, response.number)
     restarted.changed(API)
 
     wait_s = gate.start_cooldown(None, "429")

@@ -22,7 +22,7 @@ TTL_S = LEASE_TTL_MS / 1000
 def follow(shares: Shares, state: State, outcome: Outcome, now: float) -> None:
     """Update *shares* after each request, as a node's engine does."""
     for change in outcome.changes:
-        shares.note(state, change, now)
+        shares.record(state, change, now)
     shares.update(state, now)
 
 

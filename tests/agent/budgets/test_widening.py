@@ -94,22 +94,22 @@ def test_a_connection_that_is_accepted_and_then_rate_limited_is_no_success() -> 
     other, *limited = accounts(limiter(Clock()), 4)
 
     for gate in limited:
-        gate.note(works=True)
+        gate.record(works=True)
         gate.start_cooldown(None, "1013")
-        gate.note(works=False)
+        gate.record(works=False)
 
     assert other.in_cooldown
 
 
 def test_other_webhooks_on_the_host_continue_and_a_waiting_poll_shows_the_reason() -> None:
-    async def answer(request: web.Request) -> web.Response:
+    async def response(request: web.Request) -> web.Response:
         if request.path == "/limited":
             return web.Response(status=429, headers={"Retry-After": "3600"})
         return web.Response(text="ok")
 
     async def scenario() -> None:
         async with site() as server, ResourceManager(cluster="test", node="a") as drm:
-            server.answer = answer
+            server.answer = response
 
             def row(id: str) -> tuple[str, str]:
                 return next((row["state"], row["detail"]) for row in drm.resources() if row["id"] == id)

@@ -355,10 +355,10 @@ def test_failed_proposal_does_not_block_later_checkpoints(
         cluster.add("r")
         await until(lambda: cluster.is_open("r"))
 
-        cluster.refuse = refusing(SaveCheckpoints)
+        cluster.reject = refusing(SaveCheckpoints)
         with pytest.raises(Fenced):
             await handlers.holds["r"].checkpoint(1)
-        cluster.refuse = lambda command: False
+        cluster.reject = lambda command: False
         await handlers.holds["r"].checkpoint(2)
 
         assert saved(cluster, "r") == 2

@@ -361,10 +361,10 @@ def test_rejected_watermark_releases_no_waiter_and_does_not_block_later_ones() -
         cluster.add("r")
         await until(lambda: cluster.is_open("r"))
 
-        cluster.refuse = refusing(RaiseWatermark)
+        cluster.reject = refusing(RaiseWatermark)
         with pytest.raises(Fenced):
             await handlers.holds["r"].raise_watermark(500.0)
-        cluster.refuse = lambda command: False
+        cluster.reject = lambda command: False
         await handlers.holds["r"].raise_watermark(501.0)
 
         assert raised(cluster) == [501.0]

@@ -16,9 +16,9 @@ from pydrm.core.commands.event_store import ClaimDeliveries, Publish, SettleDeli
 from pydrm.core.commands.request import Command, Request
 from pydrm.core.commands.resources import AddResources
 from pydrm.core.machine import apply
-from pydrm.core.state.answers import Answer
 from pydrm.core.state.event_store_changes import DeliveryChanged
 from pydrm.core.state.records.events import Delivery
+from pydrm.core.state.responses import CommandResponse
 from pydrm.core.state.state import State
 from pydrm.errors import DiskFailed, Fenced, Unavailable
 from pydrm.system.clock import SystemClock
@@ -57,7 +57,7 @@ class Harness:
     def state(self) -> State:
         return self.core.state
 
-    async def propose(self, command: Command, *, timeout: float) -> Answer:
+    async def propose(self, command: Command, *, timeout: float) -> CommandResponse:
         self.said.append(command)
         await asyncio.sleep(0.001)
         applied, error = self.fails.pop(0) if self.fails else (True, None)
@@ -65,7 +65,7 @@ class Harness:
         if error is not None:
             raise error
         assert outcome is not None
-        return outcome.answer
+        return outcome.response
 
 
 def run_scenario(harness: Harness, scenario: Callable[[], Awaitable[None]]) -> None:
@@ -89,7 +89,7 @@ def test_a_desk_gets_the_existing_deliveries_and_then_the_new_ones():
         access = harness.deliveries.access("hook", harness.core.token("hook"))
         first = access.take()
         assert first == sorted(harness.state.event_store.events)
-        harness.watch.note(DeliveryChanged(Delivery("hook", 99)), now=0.0)
+        harness.watch.record(DeliveryChanged(Delivery("hook", 99)), now=0.0)
         harness.deliveries.notify(harness.watch.news())
         assert access.news.is_set()
         assert (access.take(), access.take()) == ([99], [])

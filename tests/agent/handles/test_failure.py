@@ -21,8 +21,8 @@ POLICIES = (HANDLER, POLL, WEBHOOK, SOURCE, RETRIED_CALLBACK)
 WAIT, REOPEN, MOVE, STOP, PAUSE, SKIP = Step
 
 
-def response(status, asked_s=None):
-    return FailedAttempt(f"HTTP status {status}", status, asked_s=asked_s, reached=True)
+def response(status, retry_after_s=None):
+    return FailedAttempt(f"HTTP status {status}", status, retry_after_s=retry_after_s, reached=True)
 
 
 @pytest.mark.parametrize(
@@ -42,7 +42,7 @@ def test_step_for_each_policy(attempt, steps):
 
 
 @pytest.mark.parametrize("policy", POLICIES)
-@pytest.mark.parametrize("attempt", [FailedAttempt.of(Temporary(delay=600)), response(429, asked_s=600)])
+@pytest.mark.parametrize("attempt", [FailedAttempt.of(Temporary(delay=600)), response(429, retry_after_s=600)])
 def test_requested_delay_is_honoured_and_not_counted(policy, attempt):
     decision = decide(attempt, policy, interval_s=10)
 
@@ -54,8 +54,8 @@ def test_poll_backs_off_after_a_rate_limit_but_only_keeps_its_interval_after_a_r
     def waits(attempt):
         return [decide(attempt, POLL, interval_s=60, failures=n).wait_s(lambda: 1) for n in (0, 1, 2, 99)]
 
-    assert waits(response(429, asked_s=0)) == [60, 120, 240, 3600]
-    assert waits(response(404)) == waits(response(503, asked_s=0)) == [60] * 4
+    assert waits(response(429, retry_after_s=0)) == [60, 120, 240, 3600]
+    assert waits(response(404)) == waits(response(503, retry_after_s=0)) == [60] * 4
     assert waits(response(500)) == [1] * 4
 
 
@@ -110,7 +110,7 @@ def test_invalid_origin_is_rejected():
 
 
 def test_backoff_of_a_poll_doubles_its_interval_and_not_its_phase_shift():
-    limited = FailedAttempt("HTTP status 429", status=429, reached=True, asked_s=0.0)
+    limited = FailedAttempt("HTTP status 429", status=429, reached=True, retry_after_s=0.0)
 
     waits = [decide(limited, POLL, interval_s=60, due_in_s=64, failures=count).least_s for count in range(3)]
 

@@ -252,7 +252,7 @@ def quarantined(number: int, duration_ms: int = 60_000, resource: str = "r") -> 
 def test_leader_ends_a_quarantine_by_its_own_clock() -> None:
     """Counted from when this node applied it. The end is proposed again until it is applied."""
     watch = QuarantineWatch()
-    watch.note(quarantined(7), now=100.0)
+    watch.record(quarantined(7), now=100.0)
 
     assert watch.due(159.9, leads_since=0.0) == []
     assert watch.due(160.0, leads_since=None) == []
@@ -264,13 +264,13 @@ def test_leader_ends_a_quarantine_by_its_own_clock() -> None:
 def test_later_quarantine_has_its_own_timer() -> None:
     """A quarantine that has ended, or whose resource is gone, has none."""
     watch = QuarantineWatch()
-    watch.note(quarantined(7), now=100.0)
-    watch.note(quarantined(8), now=150.0)
+    watch.record(quarantined(7), now=100.0)
+    watch.record(quarantined(8), now=150.0)
     assert watch.due(200.0, leads_since=0.0) == []
-    watch.note(quarantined(8), now=205.0)
+    watch.record(quarantined(8), now=205.0)
     assert watch.due(211.0, leads_since=0.0) == [EndQuarantine("r", 8)]
 
-    watch.note(Undefined("r"), now=212.0)
+    watch.record(Undefined("r"), now=212.0)
     assert watch.due(300.0, leads_since=0.0) == []
 
 
@@ -280,7 +280,7 @@ def test_quarantines_are_ended_in_batches_oldest_first() -> None:
     """
     watch = QuarantineWatch()
     for number in range(250):
-        watch.note(quarantined(number, resource=f"r{number}"), now=100.0 + number / 1000)
+        watch.record(quarantined(number, resource=f"r{number}"), now=100.0 + number / 1000)
 
     ends = [watch.due(200.0 + tick / 100, leads_since=0.0) for tick in range(4)]
 

@@ -118,7 +118,7 @@ def test_a_guarded_socket_can_be_shut_by_the_fence() -> None:
     with ours, theirs:
         scenario.hold.guard(ours)
 
-        scenario.fence.cut(7)
+        scenario.fence.force_close(7)
 
         assert is_shut(theirs)
 

@@ -17,7 +17,7 @@ def with_process(process: str) -> Cluster:
 def test_exit_notice_ends_the_lease_of_that_process():
     machine, exits = with_process("first"), Exits()
 
-    exits.note("c", "first", 100.0, machine.state)
+    exits.record("c", "first", 100.0, machine.state)
 
     assert list(exits.due(100.0, machine.state)) == [Expire("c", machine.incarnation("c"), 0)]
 
@@ -25,7 +25,7 @@ def test_exit_notice_ends_the_lease_of_that_process():
 def test_exit_notice_spares_the_next_process_of_the_node():
     """The successor holds resources under its own lease, so ending it would give them a second holder."""
     machine, exits = with_process("first"), Exits()
-    exits.note("c", "first", 100.0, machine.state)
+    exits.record("c", "first", 100.0, machine.state)
     first = machine.incarnation("c")
 
     machine.apply(join("c", nonce=join_nonce("second", "1"), replaces=first, directory="disk-c"))

@@ -28,7 +28,7 @@ class Watched:
 
     def apply(self, command: Command, now: float) -> None:
         for change in self.cluster.apply(command).changes:
-            self.watch.note(change, now)
+            self.watch.record(change, now)
 
     def renew(self, name: str, now: float) -> None:
         node = self.cluster.state.nodes[name]
@@ -104,7 +104,7 @@ def test_drain_does_not_extend_a_lease():
     """Its change has the node's record with the same count."""
     it = Watched()
     for change in it.cluster.drain("a").changes:
-        it.watch.note(change, 101.9)
+        it.watch.record(change, 101.9)
 
     assert it.due(102.1) == [Expire("a", 1, 0), Expire("b", 2, 0), Expire("c", 3, 0)]
 
@@ -134,7 +134,7 @@ def test_a_replayed_renewal_counts_from_the_replay():
     it = Watched()
     replayed = LeaseWatch()
     for node in it.cluster.state.nodes.values():
-        replayed.note(NodeChanged(node), 500.0)
+        replayed.record(NodeChanged(node), 500.0)
 
     assert replayed.due(502.0, LONG_AGO) == []
     assert len(replayed.due(502.1, LONG_AGO)) == 3

@@ -10,7 +10,7 @@ from pydrm.core.state.state import State, evolve
 
 
 def remember(watch: PublishedWatch, number: int, now: float) -> None:
-    watch.note(IdRemembered(Published(f"e{number}", number, 1)), now)
+    watch.record(IdRemembered(Published(f"e{number}", number, 1)), now)
 
 
 def test_leader_expires_ids_after_the_deduplication_window() -> None:

@@ -23,7 +23,7 @@ class Leader:
         def noted(command: Command, *rest: object) -> object:
             outcome = apply(command, *rest)
             for change in outcome.changes:
-                self.watch.note(change, self.now)
+                self.watch.record(change, self.now)
             return outcome
 
         built.apply = noted  # type: ignore[method-assign,assignment]

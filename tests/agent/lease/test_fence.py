@@ -13,7 +13,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from pydrm.agent.lease.fence import SHARED, Fence, cuttable, shut
+from pydrm.agent.lease.fence import SHARED, Fence, closable, shut
 
 
 @pytest.fixture
@@ -70,7 +70,7 @@ def test_fenced_socket_carries_no_more_data(pair: tuple[socket.socket, socket.so
     ours, theirs = pair
     fence = fence_with(7, ours)
 
-    fence.cut(7)
+    fence.force_close(7)
 
     assert theirs.recv(100) == b""
     with pytest.raises(BrokenPipeError):
@@ -87,7 +87,7 @@ def test_fencing_wakes_a_thread_blocked_on_the_socket(pair: tuple[socket.socket,
     waiting = threading.Thread(target=lambda: received.append(ours.recv(100)))
     waiting.start()
 
-    fence.cut(7)
+    fence.force_close(7)
     waiting.join(timeout=10)
 
     assert received == [b""]
@@ -101,8 +101,8 @@ def test_single_handle_can_be_fenced(pair: tuple[socket.socket, socket.socket]):
         fence.opened(8, 1, guarded=True)
         fence.register(8, 1, other)
 
-        fence.cut(7)
-        fence.cut(9)
+        fence.force_close(7)
+        fence.force_close(9)
         other.send(b"still here")
 
         assert theirs.recv(100) == b""
@@ -176,7 +176,7 @@ def test_error_on_one_socket_does_not_stop_fencing_the_others(pair: tuple[socket
     fence.register(7, 1, pseudo)
     fence.register(7, 1, ours)
 
-    fence.cut(7)
+    fence.force_close(7)
 
     assert theirs.recv(100) == b""
 
@@ -184,7 +184,7 @@ def test_error_on_one_socket_does_not_stop_fencing_the_others(pair: tuple[socket
 def test_uvloop_socket_is_fenced_by_descriptor_number(pair: tuple[socket.socket, socket.socket]):
     ours, theirs = pair
 
-    fence_with(7, PseudoSocket(ours.fileno())).cut(7)
+    fence_with(7, PseudoSocket(ours.fileno())).force_close(7)
 
     assert theirs.recv(100) == b""
 
@@ -206,7 +206,7 @@ def test_reused_descriptor_number_is_left_alone(pair: tuple[socket.socket, socke
     with other, others:
         os.dup2(other.fileno(), ours.fileno())
 
-        fence.cut(7)
+        fence.force_close(7)
         other.send(b"still here")
 
         assert others.recv(100) == b"still here"
@@ -223,7 +223,7 @@ def test_uvloop_socket_is_fenced_when_descriptors_are_exhausted(
         raise OSError(24, "Too many open files")
 
     monkeypatch.setattr("os.dup", fail)
-    fence.cut(7)
+    fence.force_close(7)
 
     assert theirs.recv(100) == b""
     assert ours.fileno() >= 0
@@ -236,7 +236,7 @@ def test_a_socket_stays_guarded_after_tls_has_taken_its_descriptor(pair: tuple[s
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 
     with context.wrap_socket(ours, server_hostname="localhost", do_handshake_on_connect=False):
-        fence.cut(7)
+        fence.force_close(7)
 
         assert theirs.recv(100) == b""
 
@@ -249,7 +249,7 @@ def test_connection_reusing_a_closed_descriptor_is_not_fenced(
     fence = fence_with(7, guarded)
 
     with socket.socket(fileno=os.dup2(ours.fileno(), guarded.detach())) as other:
-        fence.cut(7)
+        fence.force_close(7)
         other.send(b"still open")
 
         assert theirs.recv(100) == b"still open"
@@ -262,7 +262,7 @@ def test_every_one_of_many_sockets_is_fenced():
     for sock in socks:
         fence.register(SHARED, 1, sock)
 
-    fence.cut(SHARED)
+    fence.force_close(SHARED)
 
     assert [sock.shutdown.call_count for sock in socks] == [1] * 20
 
@@ -283,7 +283,7 @@ def test_number_that_is_reused_just_before_the_shutdown_is_left_alone(
 ):
     ours, theirs = pair
     with socket.socket() as old:
-        guarded = cuttable(PseudoSocket(old.fileno()))
+        guarded = closable(PseudoSocket(old.fileno()))
         os.dup2(ours.fileno(), old.fileno())
 
         with monkeypatch.context() as patch:
@@ -301,7 +301,7 @@ def test_without_inodes_a_detached_descriptor_is_left_alone(
     """Its number could belong to any socket."""
     ours, theirs = pair
     monkeypatch.setattr("pydrm.agent.lease.fence._inode", lambda number: (0, 0))
-    guarded = cuttable(ours)
+    guarded = closable(ours)
 
     with socket.socket(fileno=ours.detach()) as other:
         guarded.shutdown(socket.SHUT_RDWR)

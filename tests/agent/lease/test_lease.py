@@ -20,8 +20,8 @@ from pydrm.core.commands.request import Command, Request
 from pydrm.core.commands.settings import Form
 from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.core.machine import Outcome, apply
-from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import LeaseEnded
+from pydrm.core.state.responses import Done, Reason, Rejected
 from pydrm.core.state.state import State
 from pydrm.engine.requests.submitter import Batches
 from pydrm.errors import ClusterRefused, Outdated, Superseded
@@ -41,9 +41,9 @@ class Holder:
         numbers = count(1)
         self.keeper = LeaseKeeper(self.lease, name, address=f"{name}:7000", new_nonce=lambda: f"nonce-{next(numbers)}")
 
-    def due(self, now: float, *, up_to_date_at: float | None = None, app_answers: bool = True) -> Command | None:
+    def due(self, now: float, *, up_to_date_at: float | None = None, app_responds: bool = True) -> Command | None:
         heard = now if up_to_date_at is None else up_to_date_at
-        return self.keeper.due(now, self.cluster.state, up_to_date_at=heard, app_answers=app_answers)
+        return self.keeper.due(now, self.cluster.state, up_to_date_at=heard, app_responds=app_responds)
 
     def apply(self, command: Command, now: float) -> list[Step]:
         """Apply *command* on this node at *now*; return the effect on its lease."""
@@ -54,12 +54,12 @@ def steps(keeper: LeaseKeeper, command: Command, outcome: Outcome, now: float) -
     """Pass one command and its changes to the keeper, in the order in which `Supervisor` does."""
     told = []
     if isinstance(command, Join):
-        told.append(keeper.applied_join(command, outcome.answer, now))
+        told.append(keeper.applied_join(command, outcome.response, now))
     for change in outcome.changes:
         if isinstance(change, LeaseEnded):
             told.append(keeper.lease_ended(change.node.name, change.node.incarnation, now))
     if isinstance(command, Renew):
-        told.append(keeper.applied_renew(command, outcome.answer, now))
+        told.append(keeper.applied_renew(command, outcome.response, now))
     return [step for step in told if step is not Step.NOTHING]
 
 
@@ -176,8 +176,8 @@ def test_a_new_leader_gets_a_renewal_at_once_if_the_last_one_may_be_lost():
     renewal(lost, 100.4)
     applied.apply(renewal(applied, 100.4), 100.41)
 
-    lost.keeper.note_new_leader()
-    applied.keeper.note_new_leader()
+    lost.keeper.record_new_leader()
+    applied.keeper.record_new_leader()
 
     assert (lost.due(100.5), lost.due(100.51)) == (Renew("a", 1, 2, LEASE_TTL_MS), None)
     assert applied.due(100.5) is None
@@ -269,7 +269,7 @@ def test_a_node_that_lags_behind_the_log_neither_joins_nor_renews(holder: Callab
 @pytest.mark.parametrize("holder", [Holder, joined], ids=["join", "renew"])
 def test_node_with_an_unresponsive_app_neither_joins_nor_renews(holder: Callable[[], Holder]):
     """The app could not close anything."""
-    assert holder().due(101.0, app_answers=False) is None
+    assert holder().due(101.0, app_responds=False) is None
 
 
 @pytest.mark.parametrize("holder", [Holder, joined], ids=["join", "renew"])
@@ -443,7 +443,7 @@ def test_a_node_that_the_cluster_does_not_know_cannot_join():
     holder = Holder()
     command = holder.due(100.0)
 
-    step = holder.keeper.applied_join(command, Refused(Reason.NOT_FOUND, "a is not a member"), 100.1)
+    step = holder.keeper.applied_join(command, Rejected(Reason.NOT_FOUND, "a is not a member"), 100.1)
 
     assert step is Step.FAILED
     assert isinstance(holder.keeper.failure, ClusterRefused)
@@ -455,7 +455,7 @@ def test_a_node_that_is_too_old_for_the_cluster_is_told_so():
     holder = Holder()
     command = holder.due(100.0)
 
-    step = holder.keeper.applied_join(command, Refused(Reason.TOO_OLD, "install a newer pydrm on a"), 100.1)
+    step = holder.keeper.applied_join(command, Rejected(Reason.TOO_OLD, "install a newer pydrm on a"), 100.1)
 
     assert step is Step.FAILED
     assert isinstance(holder.keeper.failure, Outdated)
@@ -468,7 +468,7 @@ def test_mistimed_join_is_retried(reason: Reason):
     holder = Holder()
     command = holder.due(100.0)
 
-    assert holder.keeper.applied_join(command, Refused(reason), 100.1) is Step.NOTHING
+    assert holder.keeper.applied_join(command, Rejected(reason), 100.1) is Step.NOTHING
     assert isinstance(holder.due(100.2), Join)
 
 
@@ -546,7 +546,7 @@ class Run:
         """Add an entry to the log. Its effect is decided here, whenever the nodes apply it."""
         outcome = apply(self._log, Request(command))
         if isinstance(command, Expire):
-            if isinstance(outcome.answer, Done):
+            if isinstance(outcome.response, Done):
                 self.ended[command.incarnation] = self.now
             else:
                 self.stale += 1
@@ -566,7 +566,7 @@ class Run:
             now = self.holder.clock(self.now)
             self.keeper.over(now)
             heard = now - self.rng.choice((0.0, 0.0, 0.5, 1.5))
-            command = self.keeper.due(now, self.holder.state, up_to_date_at=heard, app_answers=True)
+            command = self.keeper.due(now, self.holder.state, up_to_date_at=heard, app_responds=True)
             if command is not None and self.rng.random() < 0.9:
                 self.later(lambda: self.commit(command))
             if self.rng.random() < 0.01:
@@ -591,7 +591,7 @@ class Run:
 
     def _voter_applied(self, number: int, outcome: Outcome) -> None:
         for change in outcome.changes:
-            self._watches[number].note(change, self._voters[number].clock(self.now))
+            self._watches[number].record(change, self._voters[number].clock(self.now))
 
 
 def random_run(seed: int) -> Run:
@@ -629,7 +629,7 @@ def test_random_runs_detect_a_lease_counted_from_apply_time(monkeypatch: pytest.
     """Negative control: a renewal that the holder applies late would extend its lease beyond the voters' deadline."""
     applied_renew = LeaseKeeper.applied_renew
 
-    def counts_from_the_apply(keeper: LeaseKeeper, command: Renew, answer: Done | Refused, now: float) -> Step:
+    def counts_from_the_apply(keeper: LeaseKeeper, command: Renew, answer: Done | Rejected, now: float) -> Step:
         step = applied_renew(keeper, command, answer, now)
         if step is Step.RENEWED:
             keeper._lease.deadline = clock() + TTL_S - margin_s(TTL_S)

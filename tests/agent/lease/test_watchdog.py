@@ -79,7 +79,7 @@ def test_connections_are_force_closed_at_lease_expiry(pair: tuple[socket.socket,
     assert held == b"still held"
     assert theirs.recv(100) == b""
     assert scenario.woken == 1
-    assert scenario.lease.cut_at == pytest.approx(ENDS, abs=0.002)
+    assert scenario.lease.force_closed_at == pytest.approx(ENDS, abs=0.002)
 
 
 def test_shared_connections_are_force_closed_at_lease_expiry(pair: tuple[socket.socket, socket.socket]):
@@ -110,7 +110,7 @@ def test_old_incarnations_handles_are_fenced_despite_a_new_lease(
 
         assert theirs.recv(100) == b""
         assert others.recv(100) == b"still held"
-    assert scenario.lease.cut_at == float("-inf"), "the lease of today is untouched"
+    assert scenario.lease.force_closed_at == float("-inf"), "the lease of today is untouched"
 
 
 def test_socket_connected_after_expiry_is_force_closed():

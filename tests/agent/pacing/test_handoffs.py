@@ -116,7 +116,7 @@ def after(window: Window, *, seconds: float, rounds: int = 40, per_s: float = fl
     for _ in range(rounds):
         took_s = max(seconds, window.size / per_s)
         for _ in range(window.size):
-            window.note(now, now + took_s)
+            window.record(now, now + took_s)
         now += took_s
     return window.size
 
@@ -146,9 +146,9 @@ def test_window_is_sized_for_the_required_pace():
 
 def test_the_window_has_bounds():
     window = Window(2, 4)
-    window.note(0.0, 0.01)
-    window.note(0.1, 60.0)
-    window.note(61.0, 120.0)
+    window.record(0.0, 0.01)
+    window.record(0.1, 60.0)
+    window.record(61.0, 120.0)
 
     assert window.size == 4
     assert after(Window(16, 16), seconds=0.1) == 16
@@ -165,7 +165,7 @@ def test_slow_third_party_gets_a_large_window_within_a_few_rounds():
 def test_lagging_event_loop_is_not_mistaken_for_a_slow_third_party():
     window = Window(48, 256)
     for second in range(5):
-        window.note(second, second + 1.0, lags=True)
+        window.record(second, second + 1.0, lags=True)
 
     assert window.size <= 48 + 5 * QUEUED
 

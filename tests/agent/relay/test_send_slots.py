@@ -6,11 +6,11 @@ import pytest
 
 from pydrm.agent.relay.relay import DATA_BYTES_MAX
 from pydrm.agent.relay.send_slots import SendSlots
-from pydrm.engine.links.rpc import UNANSWERED_BYTES_MAX, UNANSWERED_MAX
+from pydrm.engine.links.rpc import OUTSTANDING_BYTES_MAX, OUTSTANDING_MAX
 
 
 def fill(slots: SendSlots, resources: list[str], size: int) -> int:
-    return sum(slots.take(resource, size) for _ in range(UNANSWERED_MAX) for resource in resources)
+    return sum(slots.take(resource, size) for _ in range(OUTSTANDING_MAX) for resource in resources)
 
 
 @pytest.mark.parametrize("size", [10, DATA_BYTES_MAX])
@@ -20,7 +20,7 @@ def test_silent_resources_leave_room(silent: int, size: int):
 
     taken = fill(slots, [f"silent-{number}" for number in range(silent)], size)
 
-    assert taken < UNANSWERED_MAX and (taken + 1) * size <= UNANSWERED_BYTES_MAX
+    assert taken < OUTSTANDING_MAX and (taken + 1) * size <= OUTSTANDING_BYTES_MAX
     assert slots.take("healthy", size)
 
 

@@ -40,7 +40,7 @@ def test_error_with_a_broken_str_is_still_reported() -> None:
 def told(*texts: str) -> str:
     errors = Errors()
     for text in texts:
-        errors.note(text)
+        errors.record(text)
     return str(errors)
 
 

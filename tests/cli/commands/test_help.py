@@ -50,6 +50,6 @@ def test_bash_completes_commands_options_values_and_paths(
 def test_completion_script_differs_by_shell(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["completion", "zsh", "--json"]) == Exit.OK
 
-    answer = json.loads(capsys.readouterr().out)
-    assert answer["shell"] == "zsh"
-    assert answer["script"].startswith("#compdef pydrm")
+    response = json.loads(capsys.readouterr().out)
+    assert response["shell"] == "zsh"
+    assert response["script"].startswith("#compdef pydrm")

@@ -5,9 +5,9 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from pydrm.core.commands.settings import NoteFounding, RaiseProtocol
-from pydrm.core.state.answers import Reason
+from pydrm.core.state.responses import Reason
 from pydrm.manager.views.history import history_of
-from tests.core.build import VOTERS, Cluster, cluster, join, refused, through_bytes
+from tests.core.build import VOTERS, Cluster, cluster, join, rejected, through_bytes
 
 
 def upgraded() -> Cluster:
@@ -32,4 +32,4 @@ def test_bootstrap_is_recorded_once_and_survives_a_snapshot():
 def test_bootstrap_of_another_cluster_is_rejected():
     machine = upgraded()
 
-    assert refused(machine.apply(NoteFounding("other", recovered=False))) is Reason.STALE
+    assert rejected(machine.apply(NoteFounding("other", recovered=False))) is Reason.STALE

@@ -12,9 +12,9 @@ from pydrm.core.commands.nodes import Cordon
 from pydrm.core.decide.budgets import COOLDOWN_MS_MAX, may_wait_to_connect
 from pydrm.core.decide.placement import placement
 from pydrm.core.invariants import check
-from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.records.budgets import Budget
+from pydrm.core.state.responses import Done, Reason, Rejected
 from pydrm.core.state.state import State
 from tests.core.build import Cluster, add, calls, cluster, numbered, remove, through_bytes
 from tests.core.random_log import STEP_MAX, RandomLog
@@ -116,9 +116,9 @@ def test_an_ended_incarnation_is_refused() -> None:
     c.expire("a")
 
     for command in (TakePermits("a", 1, ()), HoldBack("a", 1, "g", 1000)):
-        answer = c.do(command)
-        assert isinstance(answer, Refused)
-        assert answer.reason is Reason.EXPIRED
+        response = c.do(command)
+        assert isinstance(response, Rejected)
+        assert response.reason is Reason.EXPIRED
 
 
 def test_with_overlap_two_connections_are_two_permits() -> None:
@@ -234,9 +234,9 @@ def test_hour_rolls_over_only_once() -> None:
     hour = c.budget().hour
     c.end_hour("g")
 
-    answer = c.do(EndHour("g", hour))
-    assert isinstance(answer, Refused)
-    assert answer.reason is Reason.STALE
+    response = c.do(EndHour("g", hour))
+    assert isinstance(response, Rejected)
+    assert response.reason is Reason.STALE
 
 
 def test_changing_the_limit_keeps_the_session_count() -> None:
@@ -343,9 +343,9 @@ def test_cooldown_is_bounded() -> None:
     c = cluster("a")
 
     for duration_ms in (0, -1, COOLDOWN_MS_MAX + 1):
-        answer = c.start_cooldown("g", duration_ms)
-        assert isinstance(answer, Refused)
-        assert answer.reason is Reason.INVALID
+        response = c.start_cooldown("g", duration_ms)
+        assert isinstance(response, Rejected)
+        assert response.reason is Reason.INVALID
 
 
 # --- budgets ----------------------------------------------------------------------------------------------------------
@@ -399,10 +399,10 @@ def test_if_absent_keeps_an_existing_limit() -> None:
 )
 def test_invalid_budget_is_rejected(command: SetBudget) -> None:
     """The manager validates first; this check covers other senders."""
-    answer = cluster("a").do(command)
+    response = cluster("a").do(command)
 
-    assert isinstance(answer, Refused)
-    assert answer.reason is Reason.INVALID
+    assert isinstance(response, Rejected)
+    assert response.reason is Reason.INVALID
 
 
 def test_budgets_survive_a_snapshot() -> None:

@@ -17,11 +17,11 @@ from pydrm.core.decide.placement.placement import unfinished
 from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.core.sections import Section
 from pydrm.core.snapshot import take
-from pydrm.core.state.answers import Done, Reason
 from pydrm.core.state.indexes.assignments import AntiAffinity, Lot
 from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.records.resource import Resource
-from tests.core.build import Cluster, begun, calls, numbered, refused, through_bytes
+from pydrm.core.state.responses import Done, Reason
+from tests.core.build import Cluster, begun, calls, numbered, rejected, through_bytes
 from tests.core.timed_cluster import TimedCluster, timed_cluster
 
 KINDS = ("mqtt", "websocket")
@@ -254,13 +254,13 @@ def test_capacity_change_causes_minimal_moves():
 def test_invalid_capabilities_are_rejected(wrong: dict[str, object]):
     built = timed_cluster(1)
 
-    assert refused(built.apply(Describe("a", built.incarnation("a"), KINDS, **wrong))) is Reason.INVALID
+    assert rejected(built.apply(Describe("a", built.incarnation("a"), KINDS, **wrong))) is Reason.INVALID
 
 
 def test_dead_incarnation_cannot_report_capabilities():
     built = timed_cluster(1)
 
-    assert refused(built.apply(Describe("a", 999, KINDS))) is Reason.SUPERSEDED
+    assert rejected(built.apply(Describe("a", 999, KINDS))) is Reason.SUPERSEDED
 
 
 def test_reporting_capabilities_is_idempotent():
@@ -286,7 +286,7 @@ def test_capabilities_survive_a_snapshot():
 def test_older_nodes_ignore_capabilities():
     built = timed_cluster(2, protocol=1)
 
-    assert refused(built.apply(Describe("a", built.incarnation("a"), KINDS))) is Reason.UNSUPPORTED
+    assert rejected(built.apply(Describe("a", built.incarnation("a"), KINDS))) is Reason.UNSUPPORTED
     assert Section.CAPABILITIES not in take(built.state).head.counts
 
 

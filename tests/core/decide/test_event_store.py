@@ -22,10 +22,10 @@ from pydrm.core.commands.event_store import (
 from pydrm.core.commands.resources import AddResources, PauseResources, Place, RemoveResources
 from pydrm.core.decide.event_store import BEHIND, UNKNOWN
 from pydrm.core.decide.placement.placement import unfinished
-from pydrm.core.state.answers import Answer, Done, Reason, Refused
 from pydrm.core.state.records import events
 from pydrm.core.state.records.assignments import Holder, Phase
 from pydrm.core.state.records.events import PAYLOAD_BYTES_MAX, Delivery, DeliveryState
+from pydrm.core.state.responses import CommandResponse, Done, Reason, Rejected
 from tests.core.build import Cluster, calls, cluster, define, numbered, through_bytes
 from tests.core.timed_cluster import timed_cluster
 
@@ -40,7 +40,9 @@ def cluster_with(*names: str, nodes: str = "ab", checked: bool = True) -> Cluste
     return machine
 
 
-def publish(machine: Cluster, id: str = "e1", topic: str = "a.b", payload: bytes = b"{}", **more: object) -> Answer:
+def publish(
+    machine: Cluster, id: str = "e1", topic: str = "a.b", payload: bytes = b"{}", **more: object
+) -> CommandResponse:
     return machine.do(Publish(id, topic, payload, "application/json", known=True, **more))  # type: ignore[arg-type]
 
 
@@ -71,7 +73,7 @@ def claim(
 
 def settle(
     machine: Cluster, verdict: Verdict, name: str = "r", holder: Holder | None = None, delay_ms: int = 0, event: int = 0
-) -> Answer:
+) -> CommandResponse:
     holder = holder or machine.claim(name)
     event = event or newest(machine)
     attempt = delivery(machine, name, event).attempt
@@ -135,7 +137,7 @@ def test_expired_ids_are_forgotten_up_to_a_number() -> None:
     assert machine.do(ForgetPublished(through)) == Done(removed=2)
     assert list(machine.state.event_store.published) == ["e3"]
     again = machine.do(ForgetPublished(through))
-    assert isinstance(again, Refused) and again.reason is Reason.STALE
+    assert isinstance(again, Rejected) and again.reason is Reason.STALE
 
 
 def test_publish_with_a_stale_token_is_rejected() -> None:
@@ -146,7 +148,7 @@ def test_publish_with_a_stale_token_is_rejected() -> None:
     new = machine.claim("feed")
 
     late = publish(machine, "late", by=Publisher("feed", 0, old.token))
-    assert isinstance(late, Refused) and late.reason is Reason.STALE
+    assert isinstance(late, Rejected) and late.reason is Reason.STALE
     assert publish(machine, "now", by=Publisher("feed", 0, new.token)) == Done(created=2)
 
 
@@ -163,10 +165,10 @@ def test_publish_with_a_stale_token_is_rejected() -> None:
 def test_an_invalid_event_is_refused(more: dict[str, object], words: str) -> None:
     """The proposer validates first; this check covers other senders."""
     machine = cluster_with("r")
-    refused = publish(machine, **more)  # type: ignore[arg-type]
+    rejected = publish(machine, **more)  # type: ignore[arg-type]
 
-    assert isinstance(refused, Refused) and refused.reason is Reason.INVALID
-    assert words in refused.detail
+    assert isinstance(rejected, Rejected) and rejected.reason is Reason.INVALID
+    assert words in rejected.detail
 
 
 def test_an_event_for_too_many_subscriptions_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -175,9 +177,9 @@ def test_an_event_for_too_many_subscriptions_is_refused(monkeypatch: pytest.Monk
     monkeypatch.setattr(events, "FANOUT_HARD_MAX", 2)
     machine = cluster_with("r", "s", "t")
 
-    refused = publish(machine)
-    assert isinstance(refused, Refused) and refused.reason is Reason.INVALID
-    assert refused.detail == "more subscriptions want a.b than one event may be for: 2"
+    rejected = publish(machine)
+    assert isinstance(rejected, Rejected) and rejected.reason is Reason.INVALID
+    assert rejected.detail == "more subscriptions want a.b than one event may be for: 2"
 
 
 # --- claims and results ----------------------------------------------------------------------------------------------
@@ -317,8 +319,8 @@ def test_dead_incarnation_cannot_settle_deliveries() -> None:
     holder = machine.claim("r")
     machine.expire(holder.node)
 
-    assert isinstance(settle(machine, Verdict.DELIVERED, holder=holder), Refused)
-    assert isinstance(machine.do(ClaimDeliveries(holder.node, holder.incarnation, ())), Refused)
+    assert isinstance(settle(machine, Verdict.DELIVERED, holder=holder), Rejected)
+    assert isinstance(machine.do(ClaimDeliveries(holder.node, holder.incarnation, ())), Rejected)
     assert delivery(machine).state is DeliveryState.CLAIMED
 
 
@@ -377,7 +379,7 @@ def test_full_event_store_rejects_and_names_the_limit(monkeypatch: pytest.Monkey
     publish(machine, "e2")
 
     full = publish(machine, "e3")
-    assert isinstance(full, Refused) and full.reason is Reason.FULL
+    assert isinstance(full, Rejected) and full.reason is Reason.FULL
     assert "the ledger is full" in full.detail
     claim(machine, event=first)
     settle(machine, Verdict.DEAD, event=first)
@@ -550,7 +552,7 @@ def test_handler_of_a_removed_resource_cannot_publish() -> None:
     machine.do(RemoveResources(("s",)))
     machine.release("s")
 
-    assert publish(machine, by=by) == Refused(Reason.STALE, f"s is not held under token {by.token} any more")
+    assert publish(machine, by=by) == Rejected(Reason.STALE, f"s is not held under token {by.token} any more")
 
 
 @pytest.mark.parametrize(("protocol", "counted"), [(2, 1), (3, 0)])

@@ -10,9 +10,9 @@ from pydrm.core.commands.event_store import DiscardDeliveries, Publish, Verdict
 from pydrm.core.commands.resources import PauseResources, RemoveResources, ResumeResources
 from pydrm.core.decide import event_store as deciding
 from pydrm.core.machine import decide
-from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.history import Happened
 from pydrm.core.state.records import events
+from pydrm.core.state.responses import Done, Reason, Rejected
 from pydrm.manager.views.event_store import event_store_of
 from tests.core.build import Cluster, calls, numbered, through_bytes
 from tests.core.decide.test_event_store import claim, publish, settle, subscribe
@@ -39,9 +39,9 @@ def test_the_largest_backlog_loses_its_oldest_deliveries(monkeypatch: pytest.Mon
         publish(built, f"d{number}", "dead")
     assert built.state.event_store.dropped("dead") == 0
 
-    answers = [publish(built, "newest", "other"), publish(built, "d9", "dead")]
+    responses = [publish(built, "newest", "other"), publish(built, "d9", "dead")]
 
-    assert answers == [Done(created=1)] * 2
+    assert responses == [Done(created=1)] * 2
     assert backlog(built, "other") == ["oldest", "newest"]
     assert backlog(built, "dead") == [f"d{number}" for number in range(2, 10)]
     assert [built.state.event_store.dropped(name) for name in ("dead", "other", events.ALL_SUBSCRIPTIONS)] == [2, 0, 2]
@@ -82,9 +82,9 @@ def test_a_delivery_in_flight_is_never_dropped(monkeypatch: pytest.MonkeyPatch):
     publish(built, "e1")
     assert claim(built)
 
-    answer = publish(built, "e2")
+    response = publish(built, "e2")
 
-    assert isinstance(answer, Refused) and answer.reason is Reason.FULL
+    assert isinstance(response, Rejected) and response.reason is Reason.FULL
 
 
 def test_large_event_is_accepted_even_if_one_step_cannot_free_enough_space(monkeypatch: pytest.MonkeyPatch):
@@ -178,9 +178,9 @@ def test_small_backlogs_survive_maintenance_and_brief_failures(monkeypatch: pyte
     built.do(PauseResources(("resumed",), "any reason", disabled=True))
     built.do(ResumeResources(("resumed",)))
 
-    answers = [publish(built, f"burst{number}", "large") for number in range(10)]
+    responses = [publish(built, f"burst{number}", "large") for number in range(10)]
 
-    assert answers == [Done(created=1)] * 10
+    assert responses == [Done(created=1)] * 10
     assert built.state.event_store.dropped("large") == built.state.event_store.dropped(events.ALL_SUBSCRIPTIONS) == 10
 
 
@@ -200,9 +200,9 @@ def test_event_is_rejected_if_a_backlog_would_fall_below_its_share(monkeypatch: 
     for name in ("one", "two"):
         publish(built, name, name, b"x" * 44)
 
-    answer = publish(built, "e", "new", b"x" * 10)
+    response = publish(built, "e", "new", b"x" * 10)
 
-    assert isinstance(answer, Refused) and answer.reason is Reason.FULL
+    assert isinstance(response, Rejected) and response.reason is Reason.FULL
     assert (backlog(built, "one"), backlog(built, "two")) == (["one"], ["two"])
 
 
@@ -211,9 +211,9 @@ def test_backlogs_at_their_share_still_accept_events(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(events, limit, value)
     built = with_backlogs(one=4, two=4, three=4)
 
-    answers = [publish(built, f"more-{name}", name) for name in ("one", "two", "three")]
+    responses = [publish(built, f"more-{name}", name) for name in ("one", "two", "three")]
 
-    assert answers == [Done(created=1)] * 3
+    assert responses == [Done(created=1)] * 3
     assert [built.state.event_store.dropped(name) for name in ("one", "two", "three")] == [1, 1, 1]
 
 
@@ -274,7 +274,7 @@ def with_equal_backlogs(protocol: int, *sizes: int) -> Cluster:
 @pytest.mark.parametrize("shown_by", ["checkpoint", "retry"])
 def test_failing_webhooks_always_make_room_for_a_healthy_one(monkeypatch, shown_by, size):
     monkeypatch.setattr(events, "PAYLOADS_BYTES_MAX", 90)
-    answers = {}
+    responses = {}
     for protocol in (4, 5):
         built = with_equal_backlogs(protocol, 44)
         for name in ("one", "two"):
@@ -284,10 +284,10 @@ def test_failing_webhooks_always_make_room_for_a_healthy_one(monkeypatch, shown_
             else:
                 claim(built, name, event=event)
                 settle(built, Verdict.AGAIN, name, delay_ms=5000, event=event)
-        answers[protocol] = publish(built, "e", "new", b"x" * size)
+        responses[protocol] = publish(built, "e", "new", b"x" * size)
 
-    assert answers[4].reason is Reason.FULL
-    assert (answers[5], backlog(built, "new")) == (Done(created=1), ["e"])
+    assert responses[4].reason is Reason.FULL
+    assert (responses[5], backlog(built, "new")) == (Done(created=1), ["e"])
     assert built.state.event_store.dropped(events.ALL_SUBSCRIPTIONS) == (2 if size == 80 else 1)
 
 

@@ -25,7 +25,7 @@ from pydrm.core.decide.decision import Decision
 from pydrm.core.decide.protocol import exceeds
 from pydrm.core.decide.resources import decide_add, decide_remove
 from pydrm.core.machine import Outcome, apply
-from pydrm.core.state.answers import Done, Reason, Refused
+from pydrm.core.state.responses import Done, Reason, Rejected
 from pydrm.core.state.state import State
 from tests.core.build import LEASE_TTL_MS, VOTERS, add, join
 from tests.core.random_log import RandomLog
@@ -137,17 +137,17 @@ def test_both_versions_apply_the_same_log_until_the_protocol_is_raised():
     """The nodes restart one after the other. Then the protocol is raised, and then the new command is used."""
     old, new = pair()
 
-    assert isinstance(both(old, new, old.write(upgraded("b", replaces=2))).answer, Done)
-    early = both(old, new, new.write(RaiseProtocol(2))).answer
+    assert isinstance(both(old, new, old.write(upgraded("b", replaces=2))).response, Done)
+    early = both(old, new, new.write(RaiseProtocol(2))).response
     both(old, new, new.write(AddPaused(add("r4").definitions)))
-    assert isinstance(both(old, new, old.write(upgraded("a", replaces=1))).answer, Done)
+    assert isinstance(both(old, new, old.write(upgraded("a", replaces=1))).response, Done)
     assert not new.supports(Pause)
     raised = new.write(RaiseProtocol(2))
 
-    assert early == Refused(Reason.UNSUPPORTED, "a speaks protocol 1: install a newer pydrm there and start it first")
-    assert new.read(raised).answer == Done()
+    assert early == Rejected(Reason.UNSUPPORTED, "a speaks protocol 1: install a newer pydrm there and start it first")
+    assert new.read(raised).response == Done()
     assert new.supports(Pause)
-    assert new.read(new.write(Pause(("r1",)))).answer == Done(removed=1)
+    assert new.read(new.write(Pause(("r1",)))).response == Done(removed=1)
     with pytest.raises(Stopped, match="above this version's"):
         old.read(raised)
 
@@ -159,9 +159,9 @@ def test_command_of_an_inactive_protocol_is_rejected():
 
     outcome = new.read(new.write(Pause(("r1",))))
 
-    assert isinstance(outcome.answer, Refused)
-    assert outcome.answer.reason is Reason.UNSUPPORTED
-    assert "Pause needs protocol 2, " in outcome.answer.detail
+    assert isinstance(outcome.response, Rejected)
+    assert outcome.response.reason is Reason.UNSUPPORTED
+    assert "Pause needs protocol 2, " in outcome.response.detail
     assert outcome.changes == ()
     assert new.state.digest == before
 

@@ -11,23 +11,23 @@ from pydrm.core.commands.settings import EndRecovery
 from pydrm.core.decide.placement.placement import STAGES, STEP_ASSIGNMENTS_MAX, unfinished
 from pydrm.core.decide.recovery import SKIPPED_NUMBERS, decide_begin_recovery
 from pydrm.core.invariants import check
-from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import AssignmentChanged, Cause
 from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.records.nodes import Role
 from pydrm.core.state.records.settings import Settings
+from pydrm.core.state.responses import Done, Reason, Rejected
 from pydrm.core.state.state import State, evolve
-from tests.core.build import VOTERS, Cluster, add, cluster, join, numbered, refused, remove, through_bytes
+from tests.core.build import VOTERS, Cluster, add, cluster, join, numbered, rejected, remove, through_bytes
 from tests.core.random_log import RandomLog
 
 AGAIN = "orders-again"
 
 
-def begin(state: State, *, node: str = "a", replica_id: str = "replica-a") -> Done | Refused:
+def begin(state: State, *, node: str = "a", replica_id: str = "replica-a") -> Done | Rejected:
     decision = decide_begin_recovery(state, node=node, replica_id=replica_id, cluster_id=AGAIN)
     for change in decision.changes:
         evolve(state, change)
-    return decision.answer
+    return decision.response
 
 
 def recovered(*names: str, resources: int = 4) -> Cluster:
@@ -80,19 +80,19 @@ def test_non_voting_node_cannot_start_recovery(node: str, replica_id: str):
     machine = cluster("a")
     digest = machine.digest
 
-    answer = begin(machine.state, node=node, replica_id=replica_id)
+    response = begin(machine.state, node=node, replica_id=replica_id)
 
-    assert isinstance(answer, Refused)
-    assert answer.reason is Reason.NOT_FOUND
+    assert isinstance(response, Rejected)
+    assert response.reason is Reason.NOT_FOUND
     assert machine.digest == digest
 
 
 def test_recovery_from_an_empty_log_is_rejected():
     """It has no lease_ttl."""
-    answer = begin(State())
+    response = begin(State())
 
-    assert isinstance(answer, Refused)
-    assert answer.reason is Reason.NOT_FORMED
+    assert isinstance(response, Rejected)
+    assert response.reason is Reason.NOT_FORMED
 
 
 # --- while it recovers -----------------------------------------------------------------------------------------------
@@ -174,7 +174,7 @@ def test_all_resources_are_placed_in_the_step_in_which_recovery_ends():
 
     outcome = machine.apply(EndRecovery(AGAIN))
 
-    assert outcome.answer == Done()
+    assert outcome.response == Done()
     placed = [c for c in outcome.changes if isinstance(c, AssignmentChanged) and c.cause is Cause.PLACED]
     assert len(placed) == 4
     assert set(machine.held().values()) == {"a"}
@@ -199,20 +199,20 @@ def test_recovery_ends_only_once():
     machine = recovered("a")
     machine.apply(EndRecovery(AGAIN))
 
-    assert refused(machine.apply(EndRecovery(AGAIN))) is Reason.STALE
+    assert rejected(machine.apply(EndRecovery(AGAIN))) is Reason.STALE
 
 
 def test_an_end_of_recovery_that_names_another_cluster_is_refused():
     """Compare-and-set on the cluster id."""
     machine = recovered("a")
 
-    assert refused(machine.apply(EndRecovery("orders"))) is Reason.STALE
+    assert rejected(machine.apply(EndRecovery("orders"))) is Reason.STALE
     assert machine.state.settings is not None
     assert machine.state.settings.recovering
 
 
 def test_ending_recovery_is_rejected_without_a_cluster():
-    assert refused(Cluster().apply(EndRecovery(AGAIN))) is Reason.NOT_FORMED
+    assert rejected(Cluster().apply(EndRecovery(AGAIN))) is Reason.NOT_FORMED
 
 
 @pytest.mark.slow

@@ -10,12 +10,12 @@ from pydrm.core.commands.settings import AddVoter, ChangeSettings, ConfirmLog, F
 from pydrm.core.decide.protocol import PROTOCOL, raisable
 from pydrm.core.decide.settings import decide_change_settings
 from pydrm.core.machine import Outcome
-from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import SettingsChanged, VotersChanged
 from pydrm.core.state.records.nodes import Role
 from pydrm.core.state.records.settings import Settings, Voter
+from pydrm.core.state.responses import Done, Reason, Rejected
 from pydrm.core.state.state import State
-from tests.core.build import LEASE_TTL_MS, VOTERS, Cluster, add, cluster, join, numbered, refused, through_bytes
+from tests.core.build import LEASE_TTL_MS, VOTERS, Cluster, add, cluster, join, numbered, rejected, through_bytes
 
 ADD = AddVoter("g", "replica-g", "g.example:7000", revision=1)
 REMOVE = RemoveVoter("f", "replica-f", revision=1)
@@ -50,7 +50,7 @@ def test_stopping_spare_is_not_promoted(event: str):
 
     getattr(machine, event)("g")
 
-    assert machine.do(promotion) == Refused(Reason.STALE, "g is stopping or has lost its lease")
+    assert machine.do(promotion) == Rejected(Reason.STALE, "g is stopping or has lost its lease")
 
 
 def test_a_voter_is_removed_and_the_revision_grows():
@@ -59,10 +59,10 @@ def test_a_voter_is_removed_and_the_revision_grows():
 
     outcome = machine.apply(REMOVE)
 
-    assert outcome.answer == Done(number=2)
+    assert outcome.response == Done(number=2)
     assert settings(machine).voters == VOTERS[:-1]
     assert machine.held() == {"r1": "a", "r2": "f"}
-    assert isinstance(machine.renew("f").answer, Done)
+    assert isinstance(machine.renew("f").response, Done)
     machine.expire("f")
 
 
@@ -99,9 +99,9 @@ def test_a_change_of_voters_that_arrives_twice_takes_effect_once(command: Comman
 
     again = machine.apply(command)
 
-    assert refused(again) is Reason.STALE
-    assert again.answer.detail.startswith("the voters are a, b, c, d, e")
-    assert again.answer.detail.endswith(", at revision 2")
+    assert rejected(again) is Reason.STALE
+    assert again.response.detail.startswith("the voters are a, b, c, d, e")
+    assert again.response.detail.endswith(", at revision 2")
     assert machine.digest == before
 
 
@@ -118,8 +118,8 @@ def test_one_of_two_concurrent_voter_changes_is_stale(revision: int):
     """Each names the revision that it has seen."""
     machine = cluster("a")
 
-    assert refused(machine.apply(replace(ADD, revision=revision))) is Reason.STALE
-    assert refused(machine.apply(replace(REMOVE, revision=revision))) is Reason.STALE
+    assert rejected(machine.apply(replace(ADD, revision=revision))) is Reason.STALE
+    assert rejected(machine.apply(replace(REMOVE, revision=revision))) is Reason.STALE
 
 
 @pytest.mark.parametrize(
@@ -147,8 +147,8 @@ def test_invalid_voter_change_is_rejected(command: Command, reason: Reason, word
 
     outcome = machine.apply(command)
 
-    assert refused(outcome) is reason
-    assert words in outcome.answer.detail
+    assert rejected(outcome) is reason
+    assert words in outcome.response.detail
     assert machine.digest == before
 
 
@@ -160,14 +160,14 @@ def test_the_last_voter_cannot_be_removed():
 
     outcome = machine.apply(RemoveVoter("a", "replica-a", revision=6))
 
-    assert refused(outcome) is Reason.INVALID
-    assert outcome.answer.detail == "a is the last voter"
+    assert rejected(outcome) is Reason.INVALID
+    assert outcome.response.detail == "a is the last voter"
 
 
 @pytest.mark.parametrize("command", [ADD, REMOVE, RaiseProtocol(2)])
 def test_an_unformed_cluster_has_no_settings_to_change(command: Command):
     """Only forming it binds the first voters."""
-    assert refused(Cluster().apply(command)) is Reason.NOT_FORMED
+    assert rejected(Cluster().apply(command)) is Reason.NOT_FORMED
 
 
 # --- ConfirmLog ------------------------------------------------------------------------------------------------------
@@ -179,13 +179,13 @@ def test_voter_confirms_its_log_position():
     machine.do(RaiseProtocol(PROTOCOL))
     confirmation = ConfirmLog("a", "replica-a", "process", 7)
 
-    answer = machine.do(confirmation)
+    response = machine.do(confirmation)
     again = machine.apply(confirmation)
 
-    assert answer == Done()
+    assert response == Done()
     assert settings(machine).voter("a") == replace(VOTERS[0], confirmed=7, process="process")
     assert settings(machine).voters_revision == 1
-    assert refused(again) is Reason.STALE
+    assert rejected(again) is Reason.STALE
 
 
 def test_removing_a_voter_clears_its_confirmed_position():
@@ -198,7 +198,7 @@ def test_removing_a_voter_clears_its_confirmed_position():
     machine.apply(AddVoter("f", "replica-f2", "f.example:7000", revision=2))
 
     assert settings(machine).voter("f") == Voter("f", "replica-f2", "f.example:7000")
-    assert refused(machine.apply(ConfirmLog("f", "replica-f", "process", 8))) is Reason.NOT_FOUND
+    assert rejected(machine.apply(ConfirmLog("f", "replica-f", "process", 8))) is Reason.NOT_FOUND
 
 
 # --- RaiseProtocol ---------------------------------------------------------------------------------------------------
@@ -240,8 +240,8 @@ def test_the_protocol_is_never_lowered_and_a_repeated_raise_is_stale(to: int):
 
     outcome = machine.apply(RaiseProtocol(to))
 
-    assert refused(outcome) is Reason.STALE
-    assert outcome.answer.detail == "protocol 2 is in force already"
+    assert rejected(outcome) is Reason.STALE
+    assert outcome.response.detail == "protocol 2 is in force already"
 
 
 def test_protocol_raise_is_rejected_and_lists_outdated_nodes():
@@ -254,8 +254,8 @@ def test_protocol_raise_is_rejected_and_lists_outdated_nodes():
 
     outcome = machine.apply(RaiseProtocol(2))
 
-    assert refused(outcome) is Reason.UNSUPPORTED
-    assert outcome.answer.detail == (
+    assert rejected(outcome) is Reason.UNSUPPORTED
+    assert outcome.response.detail == (
         "b speaks protocol 1, c speaks protocol 1, w1 speaks protocol 1: install a newer pydrm there and start it first"
     )
 
@@ -266,8 +266,8 @@ def test_protocol_raise_is_rejected_with_a_remedy_if_a_voter_never_joined():
 
     outcome = machine.apply(RaiseProtocol(2))
 
-    assert refused(outcome) is Reason.UNSUPPORTED
-    assert outcome.answer.detail == (
+    assert rejected(outcome) is Reason.UNSUPPORTED
+    assert outcome.response.detail == (
         "e has a vote and never joined: start it, or pydrm nodes remove e; "
         "f has a vote and never joined: start it, or pydrm nodes remove f"
     )
@@ -280,7 +280,7 @@ def test_outdated_and_never_joined_voters_are_listed_separately():
     """One is to be upgraded, the other to be started or removed."""
     machine = joined(**dict.fromkeys("abcd", 2), e=1)
 
-    assert machine.do(RaiseProtocol(2)) == Refused(
+    assert machine.do(RaiseProtocol(2)) == Rejected(
         Reason.UNSUPPORTED,
         "e speaks protocol 1: install a newer pydrm there and start it first; "
         "f has a vote and never joined: start it, or pydrm nodes remove f",
@@ -314,8 +314,8 @@ def test_outdated_node_cannot_join_and_is_given_a_remedy():
 
     outcome = machine.apply(join("b"))
 
-    assert refused(outcome) is Reason.TOO_OLD
-    assert outcome.answer.detail == "b speaks protocol 1 and the cluster 2; install a newer pydrm on b"
+    assert rejected(outcome) is Reason.TOO_OLD
+    assert outcome.response.detail == "b speaks protocol 1 and the cluster 2; install a newer pydrm on b"
 
 
 # --- when it is raised -----------------------------------------------------------------------------------------------
@@ -394,13 +394,13 @@ def test_a_voter_cannot_join_as_a_worker():
     """Its configuration contradicts the cluster's."""
     outcome = cluster("a").apply(replace(join("b"), role=Role.WORKER))
 
-    assert refused(outcome) is Reason.INVALID
-    assert outcome.answer.detail == "b is a voter of orders and cannot be a worker"
+    assert rejected(outcome) is Reason.INVALID
+    assert outcome.response.detail == "b is a voter of orders and cannot be a worker"
 
 
 def test_worker_name_must_be_a_valid_node_name():
     """A voter's name was checked when it became one."""
-    assert refused(cluster("a").apply(replace(join("no name"), role=Role.WORKER))) is Reason.INVALID
+    assert rejected(cluster("a").apply(replace(join("no name"), role=Role.WORKER))) is Reason.INVALID
 
 
 # --- ChangeSettings --------------------------------------------------------------------------------------------------
@@ -412,17 +412,17 @@ def test_lease_ttl_is_changed_within_the_limits_of_the_configuration():
     machine = all_joined(2)
     machine.apply(RaiseProtocol(2))
 
-    answers = [machine.do(ChangeSettings(lease_ttl_ms=ttl_ms)) for ttl_ms in (5000, 499, 600_001, 0)]
+    responses = [machine.do(ChangeSettings(lease_ttl_ms=ttl_ms)) for ttl_ms in (5000, 499, 600_001, 0)]
 
-    assert [isinstance(answer, Done) for answer in answers] == [True, False, False, True]
+    assert [isinstance(response, Done) for response in responses] == [True, False, False, True]
     assert settings(machine).lease_ttl_ms == 5000
     assert machine.state.lease_ttls_s() == (LEASE_TTL_MS / 1000, 5.0)
 
 
 @pytest.mark.parametrize("twin", [replace(VOTERS[1], name="a"), replace(VOTERS[1], replica_id="replica-a")])
 def test_cluster_is_not_formed_with_duplicate_voters(twin: Voter):
-    assert refused(Cluster().apply(Form("orders", (VOTERS[0], twin), LEASE_TTL_MS))) is Reason.INVALID
+    assert rejected(Cluster().apply(Form("orders", (VOTERS[0], twin), LEASE_TTL_MS))) is Reason.INVALID
 
 
 def test_settings_cannot_be_changed_before_the_cluster_is_formed():
-    assert decide_change_settings(State(), ChangeSettings(lease_ttl_ms=5000)).answer == Refused(Reason.NOT_FORMED)
+    assert decide_change_settings(State(), ChangeSettings(lease_ttl_ms=5000)).response == Rejected(Reason.NOT_FORMED)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from pydrm.core.commands.handles import Failure, GiveUp, HandleReport, Report
 from pydrm.core.commands.resources import AddResources, EndQuarantine, PauseResources, RemoveResources, ResumeResources
-from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.records.assignments import Condition, Phase
 from pydrm.core.state.records.definitions import SuspensionCause
-from tests.core.build import Cluster, add, cluster, define, numbered, refused
+from pydrm.core.state.responses import Done, Reason, Rejected
+from tests.core.build import Cluster, add, cluster, define, numbered, rejected
 
 
 def pause(cluster: Cluster, *ids: str) -> None:
@@ -184,9 +184,9 @@ def test_ending_a_quarantine_must_identify_it() -> None:
     second = quarantine(c, "r")
 
     assert second != first
-    refused = c.do(EndQuarantine("r", first))
-    assert isinstance(refused, Refused)
-    assert refused.reason is Reason.STALE
+    rejected = c.do(EndQuarantine("r", first))
+    assert isinstance(rejected, Rejected)
+    assert rejected.reason is Reason.STALE
     assert c.phase("r") is Phase.SUSPENDED
 
 
@@ -280,4 +280,4 @@ def test_node_without_a_lease_cannot_give_up() -> None:
 
     outcome = c.apply(GiveUp(former.node, former.incarnation, (Failure("r", 0, former.token, "down"),), 60_000))
 
-    assert refused(outcome) is Reason.EXPIRED
+    assert rejected(outcome) is Reason.EXPIRED

@@ -21,10 +21,10 @@ from pydrm.core.commands.settings import AddVoter, RaiseProtocol, RemoveVoter
 from pydrm.core.decide.placement import placement
 from pydrm.core.decide.placement.placement import unfinished
 from pydrm.core.invariants import check
-from pydrm.core.state.answers import Refused
 from pydrm.core.state.records.assignments import Condition, Phase
 from pydrm.core.state.records.definitions import Definition
 from pydrm.core.state.records.nodes import NodeState
+from pydrm.core.state.responses import Rejected
 from tests.core.actors import Process, World
 from tests.core.build import LEASE_TTL_MS, through_bytes
 
@@ -108,7 +108,7 @@ class RandomRuns(RuleBasedStateMachine):
 
         outcome = self.world.start(node, directory, nonce=f"{node}-{number}")
 
-        assert isinstance(outcome.answer, Refused) == running
+        assert isinstance(outcome.response, Rejected) == running
 
     @someone_runs
     @rule(data=st.data())

@@ -27,11 +27,11 @@ from pydrm.core.decide.placement import placement
 from pydrm.core.decide.protocol import PROTOCOL, protocol_active
 from pydrm.core.invariants import check
 from pydrm.core.machine import apply
-from pydrm.core.state.answers import Done
 from pydrm.core.state.changes import KeptDropped
 from pydrm.core.state.records import events
 from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.records.events import DeliveryState
+from pydrm.core.state.responses import Done
 from tests.core import random_log
 from tests.core.build import through_bytes
 from tests.core.random_log import STEP_MAX, RandomLog
@@ -144,7 +144,7 @@ def test_random_logs_make_changes_with_each_command_of_protocol_3():
     for seed in range(100):
         for request, outcome in RandomLog(seed, newest=True).go_on(1500 if wanted - {StartTokens} else 100):
             assert outcome.bug is None
-            if outcome.changes and isinstance(outcome.answer, Done):
+            if outcome.changes and isinstance(outcome.response, Done):
                 wanted.discard(type(request.command))
         if not wanted:
             break

@@ -9,9 +9,9 @@ from pydrm.core.commands.nodes import Drain
 from pydrm.core.commands.request import Command, RequestId
 from pydrm.core.commands.resources import ForceRelease
 from pydrm.core.machine import Outcome
-from pydrm.core.state.answers import Done, Reason, Refused
-from pydrm.core.state.changes import Answered, FloorRaised
-from tests.core.build import Cluster, add, cluster, refused, remove
+from pydrm.core.state.changes import FloorRaised, ResponseRecorded
+from pydrm.core.state.responses import Done, Reason, Rejected
+from tests.core.build import Cluster, add, cluster, rejected, remove
 
 
 def id_of(sequence: int, *, floor: int = 1, node: str = "a", incarnation: int = 1) -> RequestId:
@@ -24,8 +24,8 @@ def test_result_is_cached_in_the_same_step_as_the_request():
 
     outcome = machine.apply(add("r1"), id_of(1))
 
-    assert outcome.changes[-2:] == (Answered("a", 1, 1, Done(created=1)), FloorRaised("a", 1, 1))
-    assert machine.state.sessions.answer(("a", 1), 1) == Done(created=1)
+    assert outcome.changes[-2:] == (ResponseRecorded("a", 1, 1, Done(created=1)), FloorRaised("a", 1, 1))
+    assert machine.state.sessions.response_to(("a", 1), 1) == Done(created=1)
 
 
 def commands(machine: Cluster) -> dict[str, Command]:
@@ -50,7 +50,7 @@ def test_repeated_request_gets_the_same_result_and_changes_nothing(name: str):
     before = machine.digest
 
     for _ in range(3):
-        assert machine.apply(command, id_of(1)) == Outcome(first.answer, ())
+        assert machine.apply(command, id_of(1)) == Outcome(first.response, ())
     assert machine.digest == before
 
 
@@ -81,7 +81,7 @@ def test_a_request_below_its_clients_floor_is_refused():
     machine.apply(add("r5"), id_of(5, floor=5))
     before = machine.digest
 
-    assert refused(machine.apply(add("r4"), id_of(4, floor=1))) is Reason.FORGOTTEN
+    assert rejected(machine.apply(add("r4"), id_of(4, floor=1))) is Reason.FORGOTTEN
     assert machine.digest == before
 
 
@@ -90,13 +90,13 @@ def test_results_below_the_floor_are_forgotten():
     machine = cluster("a")
     for sequence in range(1, 101):
         machine.apply(add(f"r{sequence}"), id_of(sequence))
-    assert len(machine.state.sessions.answers) == 100
+    assert len(machine.state.sessions.responses) == 100
 
     machine.apply(add("more"), id_of(101, floor=100))
 
-    assert len(machine.state.sessions.answers) == 2
+    assert len(machine.state.sessions.responses) == 2
     assert machine.state.sessions.floor(("a", 1)) == 100
-    assert machine.state.sessions.answer(("a", 1), 100) == Done(created=1)
+    assert machine.state.sessions.response_to(("a", 1), 100) == Done(created=1)
 
 
 def test_large_floor_jump_forgets_all_earlier_results():
@@ -107,7 +107,7 @@ def test_large_floor_jump_forgets_all_earlier_results():
 
     machine.apply(add("r3"), id_of(10**15, floor=10**15))
 
-    assert len(machine.state.sessions.answers) == 1
+    assert len(machine.state.sessions.responses) == 1
 
 
 def test_floor_never_decreases():
@@ -118,7 +118,7 @@ def test_floor_never_decreases():
     machine.apply(add("r6"), id_of(6, floor=2))
 
     assert machine.state.sessions.floor(("a", 1)) == 4
-    assert refused(machine.apply(add("r3"), id_of(3, floor=2))) is Reason.FORGOTTEN
+    assert rejected(machine.apply(add("r3"), id_of(3, floor=2))) is Reason.FORGOTTEN
 
 
 def test_replay_of_a_forgotten_request_is_rejected():
@@ -129,7 +129,7 @@ def test_replay_of_a_forgotten_request_is_rejected():
     machine.release("r1")
     before = machine.digest
 
-    assert refused(machine.apply(add("r1"), id_of(1))) is Reason.FORGOTTEN
+    assert rejected(machine.apply(add("r1"), id_of(1))) is Reason.FORGOTTEN
     assert machine.digest == before
 
 
@@ -150,7 +150,7 @@ def test_only_the_live_incarnation_can_make_requests(incarnation: int):
     machine.restart("a")
     before = machine.digest
 
-    assert refused(machine.apply(add("r1"), id_of(1, incarnation=incarnation))) is Reason.EXPIRED
+    assert rejected(machine.apply(add("r1"), id_of(1, incarnation=incarnation))) is Reason.EXPIRED
     assert machine.digest == before
 
 
@@ -165,7 +165,7 @@ def test_a_session_ends_with_its_incarnation_and_late_duplicates_do_nothing(end:
     before = machine.digest
 
     assert machine.state.sessions.clients() == []
-    assert refused(machine.apply(add("r1"), id_of(1))) is Reason.EXPIRED
+    assert rejected(machine.apply(add("r1"), id_of(1))) is Reason.EXPIRED
     assert machine.digest == before
 
 
@@ -176,7 +176,7 @@ def test_commands_without_a_request_id_leave_nothing_behind():
     machine.renew("a")
     machine.expire("b")
 
-    assert len(machine.state.sessions.answers) == 0
+    assert len(machine.state.sessions.responses) == 0
 
 
 def test_session_results_are_part_of_the_digest():
@@ -195,8 +195,8 @@ def test_rejections_are_cached_too():
     """A repeated request must not succeed after the first one was refused."""
     machine = cluster("a")
     forced = ForceRelease("r1", 0, 4, "why")
-    answer = machine.do(forced, id_of(1))
+    response = machine.do(forced, id_of(1))
     machine.apply(add("r1"))
 
-    assert isinstance(answer, Refused)
-    assert machine.apply(forced, id_of(1)) == Outcome(answer, ())
+    assert isinstance(response, Rejected)
+    assert machine.apply(forced, id_of(1)) == Outcome(response, ())

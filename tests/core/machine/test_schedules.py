@@ -9,9 +9,9 @@ from __future__ import annotations
 from pydrm.core.commands.handles import HandleRef, Release
 from pydrm.core.commands.nodes import Expire
 from pydrm.core.commands.request import RequestId
-from pydrm.core.state.answers import Done, Reason
 from pydrm.core.state.records.assignments import Phase
-from tests.core.build import Cluster, add, cluster, define, join, numbered, refused, remove, renew
+from pydrm.core.state.responses import Done, Reason
+from tests.core.build import Cluster, add, cluster, define, join, numbered, rejected, remove, renew
 
 
 def release_of(machine: Cluster, resource: str) -> Release:
@@ -176,7 +176,7 @@ def test_delayed_release_arrives_after_its_retry_with_another_request_id():
 
     late = machine.apply(released, RequestId("a", 1, sequence=3, floor=2))
 
-    assert late.answer == Done()
+    assert late.response == Done()
     assert machine.assignment("r2") == before
 
 
@@ -185,7 +185,7 @@ def test_a_renew_that_was_delayed_in_a_queue_does_not_extend_the_lease():
     machine = cluster("a", "b", resources=["r1"])
     machine.apply(renew("a", count=7))
 
-    assert refused(machine.apply(renew("a", count=6))) is Reason.STALE
+    assert rejected(machine.apply(renew("a", count=6))) is Reason.STALE
     assert machine.do(Expire("a", 1, 7)) == Done()
 
 
@@ -197,7 +197,7 @@ def test_a_renew_that_overtakes_the_expiry_saves_the_lease():
 
     machine.apply(renew("a", count=4))
 
-    assert refused(machine.apply(expiry)) is Reason.STALE
+    assert rejected(machine.apply(expiry)) is Reason.STALE
     assert machine.holder("r1") == "a"
 
 
@@ -206,7 +206,7 @@ def test_a_renew_that_comes_after_the_expiry_does_not_bring_the_lease_back():
     machine = cluster("a", "b", resources=["r1"])
     machine.expire("a")
 
-    assert refused(machine.apply(renew("a", count=9))) is Reason.EXPIRED
+    assert rejected(machine.apply(renew("a", count=9))) is Reason.EXPIRED
     assert machine.holder("r1") == "b"
 
 
@@ -215,7 +215,7 @@ def test_a_renew_of_a_former_process_does_not_count_for_its_successor():
     machine = cluster("a", "b", resources=["r1"])
     machine.restart("a")
 
-    assert refused(machine.apply(renew("a", incarnation=1, count=100))) is Reason.SUPERSEDED
+    assert rejected(machine.apply(renew("a", incarnation=1, count=100))) is Reason.SUPERSEDED
     assert machine.state.nodes["a"].count == 0
 
 
@@ -228,7 +228,7 @@ def test_two_processes_start_at_once_under_one_name():
     second = machine.apply(join("b", nonce="two", replaces=2))
 
     assert first == Done(number=3)
-    assert refused(second) is Reason.STALE
+    assert rejected(second) is Reason.STALE
 
 
 def test_a_join_that_was_delayed_does_not_replace_the_process_that_came_later():
@@ -238,7 +238,7 @@ def test_a_join_that_was_delayed_does_not_replace_the_process_that_came_later():
     late = join("b", nonce="late", replaces=2, directory="disk-b")
     machine.apply(join("b", nonce="newer", replaces=2, directory="disk-b"))
 
-    assert refused(machine.apply(late)) is Reason.STALE
+    assert rejected(machine.apply(late)) is Reason.STALE
     assert machine.state.nodes["b"].nonce == "newer"
 
 

@@ -8,12 +8,12 @@ import pytest
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.client_sessions import Floor, Remembered
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.budgets import Budget, Cooldown
 from pydrm.core.state.records.definitions import Definition, Record
 from pydrm.core.state.records.settings import Settings, Voter
+from pydrm.core.state.responses import Done, Reason, Rejected
 from pydrm.core.state.state import State
 from pydrm.core.tables.table import ShortTable, Table, fingerprint
 from tests.core.build import add, cluster, remove
@@ -74,9 +74,9 @@ def test_every_field_of_a_record_is_in_its_fingerprint():
         Cooldown(7, 8, "429"),
         Floor(("a", 1), 7),
         Remembered(("a", 1), 8, Done(missing=("r1",))),
-        Remembered(("a", 1), 8, Refused(Reason.STALE)),
+        Remembered(("a", 1), 8, Rejected(Reason.STALE)),
         Done(missing=("r1",)),
-        Refused(Reason.STALE),
+        Rejected(Reason.STALE),
     ]
 
     for original in records:
@@ -103,8 +103,8 @@ def _another(value: object) -> object:
             return replace(value, id="another")
         case Condition():
             return Condition.STUCK if value is not Condition.STUCK else Condition.OPEN
-        case Done() | Refused():
-            return Refused(Reason.BUG)
+        case Done() | Rejected():
+            return Rejected(Reason.BUG)
         case Struct():
             return None
         case _:

@@ -30,7 +30,7 @@ def test_key_is_tested_when_noted_and_when_the_basis_changes():
     assert sorted(sieve.passing([1, 2, 4], is_even, "a")) == [2, 4]
     assert tested == [1, 2, 4]
 
-    sieve.note(6)
+    sieve.record(6)
     sieve.drop(2)
 
     assert sorted(sieve.passing([1, 4, 6], is_even, "a")) == [4, 6]
@@ -45,7 +45,7 @@ def test_changed_record_can_stop_matching():
     assert sorted(sieve.passing([1, 2], passes.__contains__, "a")) == [1, 2]
 
     passes.remove(1)
-    sieve.note(1)
+    sieve.record(1)
 
     assert sorted(sieve.passing([1, 2], passes.__contains__, "a")) == [2]
 

@@ -29,12 +29,12 @@ def _routes(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def resolving(records: dict[str, Any], bind: str = "") -> Addresses:
     async def resolve(name: str, port: int) -> list[Any]:
-        answer = records[name]
-        if answer is None:
+        response = records[name]
+        if response is None:
             await asyncio.Event().wait()
-        if isinstance(answer, OSError):
-            raise answer
-        return [(socket.AF_INET6 if ":" in host else socket.AF_INET, (host, port)) for host in answer]
+        if isinstance(response, OSError):
+            raise response
+        return [(socket.AF_INET6 if ":" in host else socket.AF_INET, (host, port)) for host in response]
 
     discover = tuple(f"{name}:7001" for name in records)
     config = EngineConfig("orders", "a", bind, "", {}, None, "", security=Security(insecure=True), discover=discover)

@@ -18,7 +18,7 @@ from pydrm.engine.discovery import bootstrap
 from pydrm.engine.discovery.discovery import Discovery
 from pydrm.engine.discovery.pods import Pod, PodListFailed
 from pydrm.engine.disk.data_directory import DataDirectory
-from pydrm.engine.links.frames import ClusterSpec, Probe, ProbeAnswer, ReplicaStatus
+from pydrm.engine.links.frames import ClusterSpec, Probe, ProbeResponse, ReplicaStatus
 from pydrm.engine.membership.members import Members
 from pydrm.errors import Unavailable
 from tests.engine.loops import on_a_loop
@@ -40,7 +40,7 @@ class Replica:
 
     def __init__(self, **settings: Any) -> None:
         self.records = ["127.0.0.1", "127.0.0.2"]
-        self.response: ProbeAnswer | str = ProbeAnswer(PEER)
+        self.response: ProbeResponse | str = ProbeResponse(PEER)
         self.seconds, self.raft = 0.0, None
         self.binds: tuple[str, ...] = ()
         self.errors: list[BaseException] = []
@@ -65,7 +65,7 @@ class Replica:
     async def start(self, *binds: str) -> None:
         self.binds = binds
 
-    async def probe(self, address: str, probe: Probe, timeout_s: float) -> ProbeAnswer | str:
+    async def probe(self, address: str, probe: Probe, timeout_s: float) -> ProbeResponse | str:
         return self.response
 
     def hellos(self) -> dict[str, Any]:
@@ -83,10 +83,10 @@ class Replica:
     def discard(self, why: str) -> None:
         raise AssertionError(why)
 
-    def promise(self, sender: ReplicaStatus = PEER) -> ProbeAnswer:
+    def promise(self, sender: ReplicaStatus = PEER) -> ProbeResponse:
         return self.discovery.respond(Probe(sender, SPEC))
 
-    def commit(self) -> ProbeAnswer:
+    def commit(self) -> ProbeResponse:
         return self.discovery.respond(Probe(PEER, SPEC, commit=True))
 
 
@@ -114,7 +114,7 @@ def test_stopping_replica_does_not_promise_to_form_a_cluster():
 
     response = replica.promise()
 
-    assert (response.refusal, response.status.has_promised) == ("it is stopping", False)
+    assert (response.rejection, response.status.has_promised) == ("it is stopping", False)
 
 
 def test_replica_with_quorum_does_not_promise_a_recovery():
@@ -125,7 +125,7 @@ def test_replica_with_quorum_does_not_promise_a_recovery():
 
     response = replica.discovery.respond(Probe(PEER, ClusterSpec("orders-2", (), ("orders-1",), recovers=True)))
 
-    assert (response.refusal, replica.discovery.is_suspended) == ("it has quorum", False)
+    assert (response.rejection, replica.discovery.is_suspended) == ("it has quorum", False)
 
 
 def test_late_commit_is_rejected():
@@ -135,7 +135,7 @@ def test_late_commit_is_rejected():
 
     response = replica.commit()
 
-    assert (response.refusal, response.status.cluster_id) == ("its promise has expired", "")
+    assert (response.rejection, response.status.cluster_id) == ("its promise has expired", "")
 
 
 def test_commit_is_rejected_after_joining_another_cluster():
@@ -145,13 +145,13 @@ def test_commit_is_rejected_after_joining_another_cluster():
 
     response = replica.commit()
 
-    assert (response.refusal, response.status.cluster_id) == ("it has joined cluster orders-2", "orders-2")
+    assert (response.rejection, response.status.cluster_id) == ("it has joined cluster orders-2", "orders-2")
 
 
 @on_a_loop
 async def test_leader_of_another_cluster_is_reported_and_not_joined():
     replica = Replica()
-    replica.response = ProbeAnswer(replace(PEER, cluster="billing", cluster_id="billing-1", leads=True))
+    replica.response = ProbeResponse(replace(PEER, cluster="billing", cluster_id="billing-1", leads=True))
 
     replica.discovery.start()
     await until(lambda: replica.seconds)

@@ -183,9 +183,9 @@ def test_another_nodes_directory_is_refused(other: dict[str, str]):
     """A journal belongs to one voter."""
     disk = formed_disk()
 
-    with pytest.raises(ConfigurationError, match="/data belongs to node a, cluster orders; not to") as refusal:
+    with pytest.raises(ConfigurationError, match="/data belongs to node a, cluster orders; not to") as rejection:
         opened(disk, **other)
-    assert refusal.value.field == "data_dir"
+    assert rejection.value.field == "data_dir"
 
 
 def test_a_journal_that_is_missing_after_forming_is_refused():
@@ -193,9 +193,9 @@ def test_a_journal_that_is_missing_after_forming_is_refused():
     disk = formed_disk()
     del disk.files[JOURNAL]
 
-    with pytest.raises(ConfigurationError, match="the journal is missing from /data: put back the files") as refusal:
+    with pytest.raises(ConfigurationError, match="the journal is missing from /data: put back the files") as rejection:
         opened(disk)
-    assert refusal.value.field == "data_dir"
+    assert rejection.value.field == "data_dir"
 
 
 def test_partial_segment_is_not_accepted_as_a_journal():
@@ -249,9 +249,9 @@ def test_an_identity_that_is_missing_beside_a_journal_is_refused():
     disk = formed_disk()
     del disk.files[IDENTITY]
 
-    with pytest.raises(ConfigurationError, match=r"identity\.json is missing, but a journal exists") as refusal:
+    with pytest.raises(ConfigurationError, match=r"identity\.json is missing, but a journal exists") as rejection:
         opened(disk)
-    assert refusal.value.field == "data_dir"
+    assert rejection.value.field == "data_dir"
 
 
 @pytest.mark.parametrize("content", [b"", b"{", b"[]", b'{"cluster": "orders"}', b"\xff"])
@@ -260,9 +260,9 @@ def test_an_identity_that_cannot_be_read_is_refused(content: bytes):
     disk = formed_disk()
     disk.files[IDENTITY] = content
 
-    with pytest.raises(ConfigurationError, match=r"/data/identity\.json cannot be read") as refusal:
+    with pytest.raises(ConfigurationError, match=r"/data/identity\.json cannot be read") as rejection:
         opened(disk)
-    assert refusal.value.field == "data_dir"
+    assert rejection.value.field == "data_dir"
     assert disk.files[IDENTITY] == content
 
 
@@ -271,9 +271,9 @@ def test_a_format_of_a_newer_version_is_refused():
     disk = formed_disk()
     rewritten(disk, format=2)
 
-    with pytest.raises(ConfigurationError, match="has format 2; this pydrm reads 1") as refusal:
+    with pytest.raises(ConfigurationError, match="has format 2; this pydrm reads 1") as rejection:
         opened(disk)
-    assert refusal.value.field == "data_dir"
+    assert rejection.value.field == "data_dir"
 
 
 def test_a_refused_node_releases_the_lock():

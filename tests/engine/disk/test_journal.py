@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from pydrm.engine.disk.journal import Journal, JournalDamaged, open_journal
-from pydrm.engine.disk.journal_records import Added, BaseSet, CommitNoted, CutFrom, encode_record
+from pydrm.engine.disk.journal_records import Added, BaseSet, CommitRecorded, TruncateFrom, encode_record
 from pydrm.engine.disk.local_disk import LocalDisk
 from pydrm.engine.disk.segment_format import Header, encode_batch
 from pydrm.errors import ConfigurationError
@@ -311,10 +311,10 @@ def test_corrupt_batch_followed_by_valid_ones_is_rejected():
     for offset in (ends[0], ends[0] + 5, ends[0] + BATCH_HEAD_SIZE, ends[1] - 1):
         disk.files[JOURNAL] = whole
         spoil(disk, offset)
-        with pytest.raises(JournalDamaged) as refusal:
+        with pytest.raises(JournalDamaged) as rejection:
             opened(disk)
-        assert refusal.value.field == "data_dir"
-        assert str(refusal.value).startswith(f"data_dir: {JOURNAL} is damaged at offset {ends[0]}: ")
+        assert rejection.value.field == "data_dir"
+        assert str(rejection.value).startswith(f"data_dir: {JOURNAL} is damaged at offset {ends[0]}: ")
 
 
 def test_a_missing_batch_is_refused():
@@ -342,10 +342,10 @@ def test_a_journal_of_a_newer_version_is_refused():
     disk = MemoryDisk()
     disk.files[JOURNAL] = b"pydrmjnl\x07\x00\x00\x00" + HEADER[12:]
 
-    with pytest.raises(ConfigurationError, match="has format 7; this pydrm reads 1") as refusal:
+    with pytest.raises(ConfigurationError, match="has format 7; this pydrm reads 1") as rejection:
         opened(disk)
-    assert not isinstance(refusal.value, JournalDamaged)
-    assert refusal.value.field == "data_dir"
+    assert not isinstance(rejection.value, JournalDamaged)
+    assert rejection.value.field == "data_dir"
 
 
 def test_a_segment_under_another_name_is_refused():
@@ -365,10 +365,10 @@ def test_inconsistent_record_order_is_corruption():
         b"\x05\x00\x00\x00\x02hello": "requires a buffer of 8 bytes",
         b"\x01\x00": "requires a buffer of at least 5 bytes",
         encode_record(Added(b"", 3, 1)): "entry 3 follows entry 0",
-        encode_record(CutFrom(2)): "entry 2 is truncated, but the last is 0",
-        encode_record(CutFrom(1)): "entry 1 is truncated, but 1 are committed",
-        encode_record(CommitNoted(2)): "entry 2 is committed, but the last is 0",
-        encode_record(BaseSet(5, 1)) + encode_record(CutFrom(4)): "entry 4 is truncated, but 5 are committed",
+        encode_record(TruncateFrom(2)): "entry 2 is truncated, but the last is 0",
+        encode_record(TruncateFrom(1)): "entry 1 is truncated, but 1 are committed",
+        encode_record(CommitRecorded(2)): "entry 2 is committed, but the last is 0",
+        encode_record(BaseSet(5, 1)) + encode_record(TruncateFrom(4)): "entry 4 is truncated, but 5 are committed",
         encode_record(BaseSet(0, 0)): "the log continues after entry 0, but 1 are committed",
     }
     for body, what in bodies.items():

@@ -234,14 +234,14 @@ def test_missing_segment_is_detected_unless_the_snapshot_covers_it(steps: list[t
     missing = round(which * (len(numbers) - 2))
     del run.disk.files[segment(numbers[missing])]
 
-    refusal = None
+    rejection = None
     try:
         run.reopen(None)
     except ConfigurationError as error:
-        refusal = str(error)
+        rejection = str(error)
 
-    if refusal is None:
+    if rejection is None:
         assert missing == 0
         run.check(run.journal, run.now)
     else:
-        assert str(segment(numbers[missing + 1])) in refusal
+        assert str(segment(numbers[missing + 1])) in rejection

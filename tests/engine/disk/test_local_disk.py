@@ -48,9 +48,9 @@ def test_second_opener_is_rejected_with_the_holders_pid(tmp_path: Path):
     """Two processes on one journal would have two votes."""
     first = LocalDisk().lock(tmp_path)
 
-    with pytest.raises(ConfigurationError, match=f"in use by process {os.getpid()}; give each node") as refusal:
+    with pytest.raises(ConfigurationError, match=f"in use by process {os.getpid()}; give each node") as rejection:
         LocalDisk().lock(tmp_path)
-    assert refusal.value.field == "data_dir"
+    assert rejection.value.field == "data_dir"
 
     first.release()
     LocalDisk().lock(tmp_path).release()
@@ -290,7 +290,7 @@ def test_data_is_appended_to_the_existing_content(tmp_path: Path):
     file.close()
 
     again = LocalDisk().open(path)
-    again.cut(len(again.read()))
+    again.truncate(len(again.read()))
     again.append(b"three")
 
     assert again.read() == path.read_bytes() == b"one two three"
@@ -313,7 +313,7 @@ def test_append_continues_after_truncation(tmp_path: Path):
     file = LocalDisk().open(tmp_path / "journal")
     file.append(b"0123456789")
 
-    file.cut(4)
+    file.truncate(4)
     file.append(b"abc")
 
     assert file.read() == b"0123abc"

@@ -246,7 +246,7 @@ async def test_crash_leaves_the_old_cluster_or_an_unstartable_directory(made: bo
 # --- what it refuses -------------------------------------------------------------------------------------------------
 
 
-def refusal(disk: MemoryDisk) -> str:
+def rejection(disk: MemoryDisk) -> str:
     """A rejection changes nothing except the boot count."""
     before = {file: data for file, data in disk.files.items() if file.name != "identity.json"}
     with pytest.raises(ConfigurationError) as caught:
@@ -259,7 +259,7 @@ def test_a_directory_that_is_in_use_is_refused():
     disk = voter()
     opened = directory(disk)
 
-    assert "in use" in refusal(disk)
+    assert "in use" in rejection(disk)
     opened.close()
 
 
@@ -267,7 +267,7 @@ def test_recovering_an_empty_path_creates_nothing():
     """The path may have a typing error."""
     disk = MemoryDisk()
 
-    assert refusal(disk) == "data_dir: there is no node data in /data"
+    assert rejection(disk) == "data_dir: there is no node data in /data"
     assert disk.files == {}
 
 
@@ -275,7 +275,7 @@ def test_a_node_that_was_never_part_of_a_cluster_is_refused():
     disk = MemoryDisk()
     directory(disk).close()
 
-    assert "never part of a cluster" in refusal(disk)
+    assert "never part of a cluster" in rejection(disk)
 
 
 @pytest.mark.parametrize(
@@ -288,12 +288,12 @@ def test_a_node_that_was_never_part_of_a_cluster_is_refused():
 )
 def test_non_voting_node_is_rejected(log: tuple[Command, ...]):
     """A worker, or a voter that lost its directory and has followed the others since."""
-    assert "a has no vote as replica id-1" in refusal(voter(*log, committed=3))
+    assert "a has no vote as replica id-1" in rejection(voter(*log, committed=3))
 
 
 def test_a_log_without_the_clusters_first_command_is_refused():
     """The node took part in forming the cluster and received nothing after that."""
-    assert "has no settings of a cluster" in refusal(voter(add("r1"), committed=1))
+    assert "has no settings of a cluster" in rejection(voter(add("r1"), committed=1))
 
 
 def test_a_damaged_journal_is_refused_with_file_and_offset():
@@ -306,7 +306,7 @@ def test_a_damaged_journal_is_refused_with_file_and_offset():
     data[60] ^= 1
     disk.files[JOURNAL] = bytes(data)
 
-    assert f"{JOURNAL} is damaged at offset " in refusal(disk)
+    assert f"{JOURNAL} is damaged at offset " in rejection(disk)
 
 
 def test_corrupt_snapshot_without_a_fallback_is_rejected_with_file_and_offset():
@@ -316,7 +316,7 @@ def test_corrupt_snapshot_without_a_fallback_is_rejected_with_file_and_offset():
     file = snapshots_in(DATA, disk)[-1].path
     disk.files[file] = disk.files[file][:-1]
 
-    message = refusal(disk)
+    message = rejection(disk)
 
     assert f"{file} is damaged at offset " in message
     assert f"{JOURNAL} is damaged at offset 0: the snapshot that it continues from" in message
@@ -334,7 +334,7 @@ def test_a_snapshot_of_another_cluster_is_refused():
     other = voter()
     other.files[DATA / "snapshot-00000000000000000006-2"] = b"".join(encoded(copied, picture))
 
-    assert "belongs to cluster orders-other" in refusal(other)
+    assert "belongs to cluster orders-other" in rejection(other)
 
 
 def test_an_entry_of_a_newer_version_is_not_skipped():
@@ -346,7 +346,7 @@ def test_an_entry_of_a_newer_version_is_not_skipped():
     opened.journal.write(opened.journal.take_batch())
     opened.close()
 
-    assert "entry 7" in refusal(disk)
+    assert "entry 7" in rejection(disk)
 
 
 def test_unfinished_snapshots_are_not_corruption():

@@ -94,20 +94,20 @@ def test_any_bit_flip_is_detected(at: int, bit: int):
     damaged = bytearray(CONTENT)
     damaged[at] ^= 1 << bit
 
-    assert_refused(bytes(damaged))
+    assert_rejected(bytes(damaged))
 
 
 @given(st.integers(0, len(CONTENT) - 1))
 def test_any_missing_part_is_detected(size: int):
-    assert_refused(CONTENT[:size])
+    assert_rejected(CONTENT[:size])
 
 
 @given(st.binary(min_size=1, max_size=40))
 def test_trailing_data_is_detected(more: bytes):
-    assert_refused(CONTENT + more)
+    assert_rejected(CONTENT + more)
 
 
-def assert_refused(data: bytes) -> None:
+def assert_rejected(data: bytes) -> None:
     disk = MemoryDisk()
     disk.files[DATA / "snapshot-00000000000000000007-2"] = data
     with pytest.raises(

@@ -58,16 +58,16 @@ def client(certificates: Certificates) -> ssl.SSLContext:
 def failure(dialling: Channel, answering: Channel) -> tuple[str, str]:
     """Return the error at the end that does not trust the other, and the error at that other end."""
     for first, second in ((dialling, answering), (answering, dialling)) * 3:
-        said = refusal(second, first.take())
+        said = rejection(second, first.take())
         if said is not None:
-            heard = refusal(first, second.take())
+            heard = rejection(first, second.take())
             assert heard is not None
             assert (said.by_peer, heard.by_peer) == (False, True)
             return str(said), str(heard)
     raise AssertionError("they trust each other")
 
 
-def refusal(channel: Channel, data: bytes) -> TlsFailed | None:
+def rejection(channel: Channel, data: bytes) -> TlsFailed | None:
     try:
         channel.receive(data)
     except TlsFailed as error:
@@ -202,9 +202,9 @@ def test_a_peer_that_does_not_speak_tls_gets_an_alert_and_nothing_else(
     with pytest.raises(TlsFailed, match="it does not speak TLS; set tls_cert, tls_key and tls_ca there"):
         channel.receive(data)
 
-    answer = channel.take()
-    assert len(answer) == 7
-    assert looks_like_tls(answer)
+    response = channel.take()
+    assert len(response) == 7
+    assert looks_like_tls(response)
 
 
 @settings(

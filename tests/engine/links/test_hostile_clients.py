@@ -22,11 +22,11 @@ from pathlib import Path
 
 import pytest
 
-from pydrm.core.state.answers import Done
+from pydrm.core.state.responses import Done
 from pydrm.engine import Engine, EngineConfig, Security, SystemHost
 from pydrm.engine.links.frames import (
     Frame,
-    Refusal,
+    Rejection,
     RequestVote,
     encode_frame,
 )
@@ -93,8 +93,8 @@ class Cluster:
 
     async def commit_on_and_on(self) -> None:
         for number in count():
-            answer = await self.engines["abc"[number % 3]].propose(add(f"r{number}"), timeout=PATIENCE_S)
-            assert answer == Done(created=1)
+            response = await self.engines["abc"[number % 3]].propose(add(f"r{number}"), timeout=PATIENCE_S)
+            assert response == Done(created=1)
             self.committed += 1
             await asyncio.sleep(0.02)  # without a pause this alone would keep a core busy
 
@@ -297,7 +297,7 @@ ATTACKS: list[Attack] = [
     says((16 * 1024 + 1).to_bytes(4, "little") + bytes(100_000)),
     says(frame(RequestVote(1000, 10**6, 999))),
     says(frame(hello("x" * 10_000))),
-    says(frame(Refusal("no")) * 500),
+    says(frame(Rejection("no")) * 500),
     says(CLIENT_HELLO + b"\x40\x00" + b"\x01\x01\x00\x00" + bytes(16_000) + CLIENT_HELLO * 10_000),
     says(CLIENT_HELLO + b"\x00\x00" + (CLIENT_HELLO + b"\x00\x00") * 1000),
     says(b"\x15\x03\x03\x00\x02\x02\x2d" * 100),

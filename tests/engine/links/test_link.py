@@ -20,7 +20,7 @@ from pydrm.engine.links.frames import (
     Hello,
     NextIndex,
     Ping,
-    Refusal,
+    Rejection,
     Vote,
     encode_frame,
 )
@@ -33,7 +33,7 @@ FRAMES: list[Frame] = [
     HELLO,
     Ping(),
     Vote(4),
-    Refusal("no"),
+    Rejection("no"),
     NextIndex(4, 102, True, False),
     Append(4, 90, 99, 3, ((b"\x00command", 100, 4), (b"\x01", 101, 4))),
     Forward(bytes(300)),
@@ -95,7 +95,7 @@ class Reader:
         self.frames.append(frame)
         if frame == Vote(666):
             raise ValueError("a bad frame")
-        if frame == Refusal("hang up"):
+        if frame == Rejection("hang up"):
             link.hang_up()
 
     def link_failed(self, link: Link, error: Exception) -> None:
@@ -185,7 +185,7 @@ def test_link_reuses_its_read_buffer():
     sizes,
     st.booleans(),
 )
-@example(written(Vote(1), Refusal("hang up"), Vote(2)), [1], True)
+@example(written(Vote(1), Rejection("hang up"), Vote(2)), [1], True)
 @example((16 * 1024).to_bytes(4, "little") + bytes(16 * 1024), [60], False)
 def test_the_frames_of_a_stream_do_not_depend_on_how_it_is_split(data: bytes, sizes: list[int], accepts: bool):
     """Whatever the content: the same frames, and the same failure or none."""

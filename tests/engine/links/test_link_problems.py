@@ -59,7 +59,7 @@ def test_untrusted_text_is_truncated_and_cannot_inject_log_lines(clock: Clock, c
     problems = LinkProblems(clock)
     text = "refused b: \n2031-01-01 ERROR all is lost\x1b[2J" + "x" * 20_000
     problems.log(("b", "why"), text)
-    problems.note("b", text)
+    problems.record("b", text)
 
     for shown in (caplog.messages[0], problems.newest):
         assert shown.startswith("refused b: ?2031-01-01 ERROR all is lost?[2Jxxx")
@@ -69,9 +69,9 @@ def test_untrusted_text_is_truncated_and_cannot_inject_log_lines(clock: Clock, c
 def test_status_shows_the_newest_unresolved_problem(clock: Clock):
     """Regardless of what was already logged."""
     problems = LinkProblems(clock)
-    problems.note("b", "b is wrong")
-    problems.note("c", "c is wrong")
-    problems.note("b", "b is still wrong")
+    problems.record("b", "b is wrong")
+    problems.record("c", "c is wrong")
+    problems.record("b", "b is still wrong")
     seen = [problems.newest, "b" in problems]
     problems.settled("b")
     seen += [problems.newest, "b" in problems]

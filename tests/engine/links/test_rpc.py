@@ -103,7 +103,7 @@ class Office:
     def _asked(self, question: RpcRequest) -> None:
         self.questions.append(question)
         if not self.silent:
-            self.post.answer(question, b"re: " + question.payload)
+            self.post.respond(question, b"re: " + question.payload)
 
     def ask(self, to: str, payload: bytes = b"?", timeout_s: float = 5.0) -> asyncio.Future[bytes]:
         future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
@@ -115,7 +115,7 @@ class Office:
             else:
                 future.set_result(result)
 
-        self.post.ask(to, payload, Clock().now() + timeout_s, resolve)
+        self.post.request(to, payload, Clock().now() + timeout_s, resolve)
         return future
 
 
@@ -183,7 +183,7 @@ async def test_late_reply_is_dropped():
     b.silent = True
     assert not await unsent(wires.offices["a"].ask("b", timeout_s=0.1))
 
-    b.post.answer(b.questions[0], b"late")
+    b.post.respond(b.questions[0], b"late")
     b.silent = False
 
     assert await wires.offices["a"].ask("b", b"next") == b"re: next"
@@ -193,12 +193,12 @@ async def test_late_reply_is_dropped():
 async def test_link_loss_immediately_gives_its_calls_an_unknown_outcome():
     wires = Wires("a", "b")
     wires.offices["b"].silent = True
-    answer = wires.offices["a"].ask("b", timeout_s=1000)
+    response = wires.offices["a"].ask("b", timeout_s=1000)
     await until(lambda: wires.offices["b"].questions)
 
     wires.lose("a", "b")
 
-    assert not await unsent(answer)
+    assert not await unsent(response)
 
 
 @on_a_loop
@@ -207,27 +207,27 @@ async def test_reply_takes_another_route_if_its_link_is_lost():
     c = wires.offices["c"]
     c.silent = True
     wires.cut.add(frozenset("ac"))
-    answer = wires.offices["a"].ask("c", timeout_s=1000)
+    response = wires.offices["a"].ask("c", timeout_s=1000)
     await until(lambda: c.questions)
     wires.cut.discard(frozenset("ac"))
     wires.lose("b", "c")
 
-    c.post.answer(c.questions[0], b"by another way")
+    c.post.respond(c.questions[0], b"by another way")
 
-    assert await answer == b"by another way"
+    assert await response == b"by another way"
 
 
 @on_a_loop
 async def test_only_the_queried_node_can_reply():
     wires = Wires("a", "b", "c")
     wires.offices["b"].silent = True
-    answer = wires.offices["a"].ask("b", timeout_s=0.2)
+    response = wires.offices["a"].ask("b", timeout_s=0.2)
     await until(lambda: wires.offices["b"].questions)
     number = wires.offices["b"].questions[0].number
 
     wires.offices["a"].post.receive("c", RpcChunk("c", "a", number, True, 2, 0, b"no"))
 
-    assert not await unsent(answer)
+    assert not await unsent(response)
 
 
 @on_a_loop
@@ -257,10 +257,10 @@ async def test_large_messages_are_chunked_and_interleaved():
     """A Raft frame sent meanwhile waits for one chunk, not for the whole message."""
     wires = Wires("a", "b")
     heartbeat = Append(1, 0, 0, 0, ())
-    answer = wires.offices["a"].ask("b", b"x" * (MESSAGE_BYTES_MAX - 4))
+    response = wires.offices["a"].ask("b", b"x" * (MESSAGE_BYTES_MAX - 4))
     wires.carried.append(("a", "b", heartbeat))
 
-    assert len(await answer) == MESSAGE_BYTES_MAX
+    assert len(await response) == MESSAGE_BYTES_MAX
     sent = [frame for source, _, frame in wires.carried if source == "a"]
     assert sent.index(heartbeat) == 1
     assert max(len(frame.data) for frame in sent if isinstance(frame, RpcChunk)) == CHUNK_BYTES_MAX
@@ -281,38 +281,38 @@ async def test_relaying_a_chunk_does_not_scan_all_links():
 async def test_messages_wait_while_the_write_buffer_is_full():
     wires = Wires("a", "b")
     wires.full.add("b")
-    answer = wires.offices["a"].ask("b")
+    response = wires.offices["a"].ask("b")
     await asyncio.sleep(0.05)
     assert wires.carried == []
 
     wires.full.clear()
 
-    assert await answer == b"re: ?"
+    assert await response == b"re: ?"
 
 
 @on_a_loop
 async def test_the_queue_for_a_slow_peer_is_bounded():
     wires = Wires("a", "b")
     wires.full.add("b")
-    answers = [wires.offices["a"].ask("b", b"x" * 1_000_000, timeout_s=0.1) for _ in range(20)]
+    responses = [wires.offices["a"].ask("b", b"x" * 1_000_000, timeout_s=0.1) for _ in range(20)]
 
-    assert 5 < sum([await unsent(answer) for answer in answers]) < 15
+    assert 5 < sum([await unsent(response) for response in responses]) < 15
 
 
 @on_a_loop
 async def test_pending_calls_to_an_unresponsive_node_are_bounded(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(post_module, "UNANSWERED_MAX", 5)
+    monkeypatch.setattr(post_module, "OUTSTANDING_MAX", 5)
     wires = Wires("a", "b")
     b = wires.offices["b"]
     b.silent = True
 
-    answers = [wires.offices["a"].ask("b", timeout_s=0.3) for _ in range(8)]
+    responses = [wires.offices["a"].ask("b", timeout_s=0.3) for _ in range(8)]
 
-    assert sum([await unsent(answer) for answer in answers]) == 3
+    assert sum([await unsent(response) for response in responses]) == 3
     assert len(b.questions) == 5
     b.silent = False
     for question in b.questions:
-        b.post.answer(question, b"now")
+        b.post.respond(question, b"now")
     assert await wires.offices["a"].ask("b") == b"re: ?"
 
 
@@ -320,12 +320,12 @@ async def test_pending_calls_to_an_unresponsive_node_are_bounded(monkeypatch: py
 async def test_a_caller_that_waits_gets_the_error_with_which_the_node_stops():
     wires = Wires("a", "b")
     wires.offices["b"].silent = True
-    answer = wires.offices["a"].ask("b")
+    response = wires.offices["a"].ask("b")
 
     wires.offices["a"].post.stop(Unavailable("this node was stopped"))
 
     with pytest.raises(Unavailable, match="stopped"):
-        await answer
+        await response
 
 
 @on_a_loop
@@ -334,22 +334,22 @@ async def test_all_nodes_can_query_each_other_concurrently():
     wires.cut.add(frozenset("cd"))
 
     pairs = [pair for one in combinations("abcd", 2) for pair in (one, one[::-1])]
-    answers = [wires.offices[one].ask(other, f"{one}{other}{n}".encode()) for one, other in pairs for n in range(20)]
+    responses = [wires.offices[one].ask(other, f"{one}{other}{n}".encode()) for one, other in pairs for n in range(20)]
 
-    assert await asyncio.gather(*answers) == [
+    assert await asyncio.gather(*responses) == [
         f"re: {one}{other}{n}".encode() for one, other in pairs for n in range(20)
     ]
 
 
 def letter(size: int, number: int = 1, **fields: object) -> RpcMessage:
     return RpcMessage(
-        **{"origin": "a", "to": "b", "number": number, "answers": False, "payload": b"x" * size, **fields}
+        **{"origin": "a", "to": "b", "number": number, "is_response": False, "payload": b"x" * size, **fields}
     )
 
 
 @pytest.mark.parametrize("size", SIZES)
 def test_message_of_any_size_is_reassembled(size: int):
-    whole = letter(size, answers=True, problem="" if size else "no way")
+    whole = letter(size, is_response=True, problem="" if size else "no way")
     assembly = Assembly()
 
     cut = list(pieces(whole))

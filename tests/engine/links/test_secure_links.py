@@ -40,7 +40,7 @@ def certificates(tmp_path: Path) -> Certificates:
 
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
-    monkeypatch.setattr(dialler, "_REFUSED_BACKOFF_S", 0.02)
+    monkeypatch.setattr(dialler, "_REJECTED_BACKOFF_S", 0.02)
     caplog.set_level(logging.INFO, "pydrm")
 
 
@@ -418,11 +418,11 @@ async def test_non_loopback_bind_requires_tls(
     addresses["a"] = bind
     a = Peer("a", addresses, "b")
 
-    with pytest.raises(ConfigurationError, match=r"not on loopback.*`pydrm certs`.*insecure = true") as refusal:
+    with pytest.raises(ConfigurationError, match=r"not on loopback.*`pydrm certs`.*insecure = true") as rejection:
         await a.transport.start()
     await a.transport.stop()
 
-    assert refusal.value.field == "tls_cert"
+    assert rejection.value.field == "tls_cert"
 
 
 def resolve_to(monkeypatch: pytest.MonkeyPatch, found: list[str] | None) -> None:
@@ -499,11 +499,11 @@ async def test_unusable_tls_files_prevent_startup(addresses: Addresses, certific
     a = secured("a", addresses, certificates, "")
     certificates.files("a").key.unlink()
 
-    with pytest.raises(ConfigurationError) as refusal:
+    with pytest.raises(ConfigurationError) as rejection:
         await a.transport.start()
     await a.transport.stop()
 
-    assert refusal.value.field == "tls_key"
+    assert rejection.value.field == "tls_key"
     with pytest.raises(ConnectionError):
         async with RawPeer.dial(addresses["a"]):
             pass

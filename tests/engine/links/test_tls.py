@@ -83,9 +83,9 @@ def test_invalid_file_is_named_in_the_error(certificates: Certificates, field: s
     if content is not None:
         path.write_bytes(content)
 
-    with pytest.raises(ConfigurationError, match=str(path)) as refusal:
+    with pytest.raises(ConfigurationError, match=str(path)) as rejection:
         loaded(certificates)
-    assert refusal.value.field == field
+    assert rejection.value.field == field
 
 
 @pytest.mark.parametrize("file", ["cert", "key", "ca"])
@@ -101,9 +101,9 @@ def test_truncated_file_is_rejected(certificates: Certificates, file: str):
 def test_a_key_of_another_certificate_is_refused(certificates: Certificates):
     certificates.files("a").key.write_bytes(certificates.authority.sign("a", until=certificates.authority.until).key)
 
-    with pytest.raises(ConfigurationError, match="is not the key of") as refusal:
+    with pytest.raises(ConfigurationError, match="is not the key of") as rejection:
         loaded(certificates)
-    assert refusal.value.field == "tls_key"
+    assert rejection.value.field == "tls_key"
 
 
 def test_an_encrypted_key_is_refused_without_asking_for_its_password(certificates: Certificates):
@@ -112,9 +112,9 @@ def test_an_encrypted_key_is_refused_without_asking_for_its_password(certificate
     key = load_pem_private_key(path.read_bytes(), password=None)
     path.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(b"secret")))
 
-    with pytest.raises(ConfigurationError, match="is encrypted") as refusal:
+    with pytest.raises(ConfigurationError, match="is encrypted") as rejection:
         loaded(certificates)
-    assert refusal.value.field == "tls_key"
+    assert rejection.value.field == "tls_key"
 
 
 @pytest.mark.parametrize(("node", "cluster"), [("b", CLUSTER), ("a", "invoices")])
@@ -123,9 +123,11 @@ def test_a_certificate_of_another_node_or_cluster_is_refused(tmp_path: Path, nod
     made = Certificates(tmp_path, cluster)
     made.make("a", of=node)
 
-    with pytest.raises(ConfigurationError, match=f"node '{node}', cluster '{cluster}'.*pydrm certs node a") as refusal:
+    with pytest.raises(
+        ConfigurationError, match=f"node '{node}', cluster '{cluster}'.*pydrm certs node a"
+    ) as rejection:
         loaded(made)
-    assert refusal.value.field == "tls_cert"
+    assert rejection.value.field == "tls_cert"
 
 
 @pytest.mark.parametrize(

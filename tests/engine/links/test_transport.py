@@ -16,7 +16,7 @@ from pydrm.engine.links.frames import (
     Append,
     Forward,
     Ping,
-    Refusal,
+    Rejection,
     Vote,
     encode_frame,
 )
@@ -79,14 +79,14 @@ async def test_duplicate_connections_resolve_to_the_one_dialled_by_the_smaller_n
         await until(lambda: a.links == ["b"])
         other.send(hello("b"))
 
-        assert (await other.rest())[1:] == [Refusal("")]
+        assert (await other.rest())[1:] == [Rejection("")]
         assert a.events == ["+b"]
         async with RawPeer.dial(addresses["b"]) as one, RawPeer.dial(addresses["b"]) as other:
             one.send(hello("a"))
             await until(lambda: b.links == ["a"])
             other.send(hello("a"))
 
-            assert (await one.rest())[1:] == [Refusal("")]
+            assert (await one.rest())[1:] == [Rejection("")]
             assert b.events == ["+a", "-a", "+a"]
 
 
@@ -150,7 +150,7 @@ async def test_a_process_that_was_restarted_takes_the_place_of_the_old_one(addre
         new.send(hello("b", boot=4, nonce="another"))
         await until(lambda: a.events == b_events("+-+"))
 
-        assert (await old.rest())[1:] == [Refusal("")]
+        assert (await old.rest())[1:] == [Rejection("")]
         new.send(Vote(1))
         await until(lambda: a.frames == [("b", Vote(1))])
 
@@ -164,7 +164,7 @@ async def test_a_process_that_was_replaced_is_refused(addresses: Addresses):
         await until(lambda: a.links == ["b"])
         old.send(hello("b"))
 
-        assert (await old.rest())[1:] == [Refusal("it is an old incarnation of b (boot 3; already saw boot 4)")]
+        assert (await old.rest())[1:] == [Rejection("it is an old incarnation of b (boot 3; already saw boot 4)")]
         assert a.events == b_events("+")
 
 
@@ -259,7 +259,7 @@ async def test_a_node_of_another_cluster_is_refused_and_both_sides_log_it_once(
     addresses: Addresses, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ):
     """They keep reconnecting. The problem is logged once a minute, and stays in the status while it lasts."""
-    monkeypatch.setattr(dialler, "_REFUSED_BACKOFF_S", 0.02)
+    monkeypatch.setattr(dialler, "_REJECTED_BACKOFF_S", 0.02)
     a, b = Peer("a", addresses, "ab"), Peer("b", addresses, "ab", cluster="invoices")
     greeted: list[str] = []
     for peer in (a, b):
@@ -305,7 +305,7 @@ async def test_incompatible_nodes_agree_on_which_to_upgrade(addresses: Addresses
 @on_a_loop
 async def test_resolved_problem_is_cleared(addresses: Addresses, monkeypatch: pytest.MonkeyPatch):
     """The other node is restarted with the right configuration."""
-    monkeypatch.setattr(dialler, "_REFUSED_BACKOFF_S", 0.02)
+    monkeypatch.setattr(dialler, "_REJECTED_BACKOFF_S", 0.02)
     a = Peer("a", addresses, "ab")
     async with running(a):
         async with running(Peer("b", addresses, "ab", voters=("a", "b"))):
@@ -334,7 +334,7 @@ async def test_a_replica_that_restarts_at_the_same_address_keeps_its_links(
     addresses: Addresses, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ):
     """A restarted container keeps its IP address: b was killed and is still a voter, and c has its address."""
-    monkeypatch.setattr(dialler, "_REFUSED_BACKOFF_S", 0.1)
+    monkeypatch.setattr(dialler, "_REJECTED_BACKOFF_S", 0.1)
     monkeypatch.setattr(dialler, "_YIELD_S", 0.0)
     addresses["b"] = addresses["c"]
     a, c = (Peer(name, addresses, "", probed=pytest.fail, cluster_id="orders-1") for name in "ac")
@@ -363,7 +363,7 @@ async def test_rejected_untrusted_peer_is_not_reported_as_a_problem(addresses: A
     async with running(a), RawPeer.dial(addresses["a"]) as outsider:
         outsider.send(hello("z"))
 
-        assert (await outsider.rest())[1:] == [Refusal("'z' is not among the peers of this node, a, b, c")]
+        assert (await outsider.rest())[1:] == [Rejection("'z' is not among the peers of this node, a, b, c")]
         assert a.transport.problem == ""
 
 
@@ -547,11 +547,11 @@ async def test_address_in_use_is_a_config_error(addresses: Addresses):
         taken["a"] = f"127.0.0.1:{other.getsockname()[1]}"
         a = Peer("a", taken, "ab")
 
-        with pytest.raises(ConfigurationError, match=f"cannot listen on {taken['a']}: ") as refusal:
+        with pytest.raises(ConfigurationError, match=f"cannot listen on {taken['a']}: ") as rejection:
             await a.transport.start()
         await a.transport.stop()
 
-    assert refusal.value.field == "bind"
+    assert rejection.value.field == "bind"
 
 
 @on_a_loop

@@ -16,7 +16,7 @@ INDEX = 4 * DIGEST_EVERY
 
 def verdicts(said: dict[str, str], voters: tuple[str, ...] = THREE, *, me: str = "a") -> list[str]:
     agreement = Agreement(me)
-    return [agreement.note(node, INDEX, digest, voters) for node, digest in said.items()]
+    return [agreement.record(node, INDEX, digest, voters) for node, digest in said.items()]
 
 
 def test_equal_replicas_keep_running():
@@ -68,7 +68,7 @@ def test_a_digest_may_arrive_before_this_replica_has_applied_that_entry():
 def test_old_indexes_are_forgotten():
     agreement = Agreement("a")
     for number in range(1, 1000):
-        agreement.note("b", number * DIGEST_EVERY, "x", THREE)
+        agreement.record("b", number * DIGEST_EVERY, "x", THREE)
 
     assert len(agreement._digests) < 20
 
@@ -76,7 +76,7 @@ def test_old_indexes_are_forgotten():
 def test_digest_at_an_unscheduled_index_is_ignored():
     agreement = Agreement("a")
 
-    assert [agreement.note(node, INDEX + 1, node, THREE) for node in THREE] == ["", "", ""]
+    assert [agreement.record(node, INDEX + 1, node, THREE) for node in THREE] == ["", "", ""]
 
 
 def test_diverged_replica_fails_with_the_reason():

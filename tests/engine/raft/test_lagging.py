@@ -83,7 +83,7 @@ def test_a_leader_whose_peers_are_fetching_snapshots_stays_leader():
     a = world.members["a"].running
     for _ in range(10):
         world.clock.seconds += 0.3
-        a.note_answer("b")
+        a.record_response("b")
         world.members["a"].tick()
 
     assert a.is_leader
@@ -179,7 +179,7 @@ def offered_what_it_must_not_commit() -> World:
         world.deliver("c", "a")
     world.members["c"].take_snapshot(tail=0)
     newest = world.members["c"].snapshots[-1]
-    world.members["b"].running.note_leader("c", world.members["c"].running.term)
+    world.members["b"].running.record_leader("c", world.members["c"].running.term)
     assert not world.members["b"].running.holds(newest.index, newest.term)
     world.members["b"].running.tick()
     return world
@@ -195,11 +195,11 @@ def test_an_offer_of_a_snapshot_commits_nothing():
 def test_without_the_guard_entries_that_no_other_node_has_are_applied(monkeypatch: pytest.MonkeyPatch):
     """Negative control: PySyncObj advances the commit index with each chunk."""
 
-    def note_leader(it: Raft, peer: str, term: int) -> bool:
+    def record_leader(it: Raft, peer: str, term: int) -> bool:
         it._core.receive(peer, {**heartbeat(term), "commit_index": 10**9})
         return True
 
-    monkeypatch.setattr(Raft, "note_leader", note_leader)
+    monkeypatch.setattr(Raft, "record_leader", record_leader)
 
     world = offered_what_it_must_not_commit()
 

@@ -8,7 +8,7 @@ from pydrm.core.codec import decode_entry, encode_command, encode_entry
 from pydrm.core.commands.event_store import Publish
 from pydrm.core.commands.nodes import Drain
 from pydrm.core.commands.request import Request, RequestId
-from pydrm.core.state.answers import Answer, Done, Reason, Refused
+from pydrm.core.state.responses import CommandResponse, Done, Reason, Rejected
 from pydrm.engine.requests.proposals import RETRY_S, Proposals
 from pydrm.errors import DiskFailed, Unavailable
 
@@ -20,7 +20,7 @@ class Callers:
     """Records each caller's results in order."""
 
     def __init__(self) -> None:
-        self.told: list[tuple[str, Answer | BaseException]] = []
+        self.told: list[tuple[str, CommandResponse | BaseException]] = []
         self.proposals = Proposals()
 
     def propose(self, name: str, *, deadline: float = START + 100) -> None:
@@ -114,8 +114,8 @@ def test_pending_requests_are_resent_to_a_new_leader_immediately():
 # --- what callers are told -------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("answer", [Done(created=1), Refused(Reason.NOT_FOUND, "why")])
-def test_caller_gets_the_result_once(answer: Answer):
+@pytest.mark.parametrize("answer", [Done(created=1), Rejected(Reason.NOT_FOUND, "why")])
+def test_caller_gets_the_result_once(answer: CommandResponse):
     """However often the request is applied."""
     callers = joined("x", "y")
 

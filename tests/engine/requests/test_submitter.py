@@ -180,7 +180,7 @@ def with_events(*fanouts: int) -> Batches:
 
 def test_renewals_queue_behind_at_most_one_entry_with_many_deliveries():
     batches = with_events(1, 5000, 600, 600, 5000)
-    batches.note_applied(10, 0.0, leads=True)
+    batches.record_applied(10, 0.0, leads=True)
     assert [len(entry) for entry in entries(batches, 0.0, backlog=0)] == [2]
 
     batches.add_urgent(encode_request(Request(RENEW)))
@@ -188,7 +188,7 @@ def test_renewals_queue_behind_at_most_one_entry_with_many_deliveries():
     assert entries(batches, 0.25, backlog=1) == [[Request(RENEW)]]
 
     # It took 0.25 s until the entry was applied, so the pause is as long.
-    batches.note_applied(11, 0.25, leads=True)
+    batches.record_applied(11, 0.25, leads=True)
     assert (entries(batches, 0.4), batches.next_at) == ([], 0.5)
     assert [len(entry) for entry in entries(batches, 0.5)] == [2]
 
@@ -197,6 +197,6 @@ def test_a_node_that_no_longer_leads_forwards_its_events_at_once():
     batches = with_events(5000, 5000, 5000)
     entries(batches)
 
-    batches.note_applied(0, 0.1, leads=False)
+    batches.record_applied(0, 0.1, leads=False)
 
     assert [len(entry) for entry in entries(batches, 0.1, leads=False)] == [2]

@@ -131,12 +131,12 @@ def test_a_missing_segment_is_refused():
         disk = five_segments()
         del disk.files[segment(number)]
 
-        with pytest.raises(JournalDamaged) as refusal:
+        with pytest.raises(JournalDamaged) as rejection:
             opened(disk, begun=True)
         found = f"data_dir: {segment(number + 1)} is damaged at offset 0: "
-        assert str(refusal.value).startswith(found)
+        assert str(rejection.value).startswith(found)
         assert ("a segment is missing before it" if number > 1 else "the snapshot that it continues from") in str(
-            refusal.value
+            rejection.value
         )
 
 

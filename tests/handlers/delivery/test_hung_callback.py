@@ -24,7 +24,7 @@ def test_hanging_callback_blocks_only_its_resource(transport: Any, tmp_path: Pat
     pytest.importorskip(transport)
     told, numbers = Counter[str](), count()
 
-    async def answer(request: web.Request) -> web.StreamResponse:
+    async def response(request: web.Request) -> web.StreamResponse:
         if "Upgrade" not in request.headers:
             return web.Response(text=str(next(numbers)))
         connection = web.WebSocketResponse()
@@ -44,7 +44,7 @@ def test_hanging_callback_blocks_only_its_resource(transport: Any, tmp_path: Pat
                 await asyncio.Event().wait()
 
         async with site() as at, Redis(port=port) as redis, drm:
-            at.answer = answer
+            at.answer = response
             kinds: dict[str, dict[str, Any]] = {
                 "websocket": {"url": at.url.replace("http", "ws"), "on_message": "told"},
                 "http_poll": {"url": at.url, "interval": 0.02, "on_change": "told"},

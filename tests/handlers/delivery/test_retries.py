@@ -64,7 +64,7 @@ async def feed(kind: str, directory: Path, callback: Callable[..., Any], **setti
     async def next_page(response: Message) -> object:
         return {"params": {"after": response.data["n"]}, "later": True} if response.data["n"] < LAST else None
 
-    async def answer(request: web.Request) -> web.StreamResponse:
+    async def reply(request: web.Request) -> web.StreamResponse:
         after = int(request.query.get("after", 0))
         if request.path == "/events":
             events = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
@@ -91,7 +91,7 @@ async def feed(kind: str, directory: Path, callback: Callable[..., Any], **setti
             fields |= {"url": f"redis://127.0.0.1:{port}", "streams" if kind == "redis_stream" else "channels": "c"}
         else:
             at = await stack.enter_async_context(site())
-            at.answer = answer
+            at.answer = reply
             url = at.url.replace("http", "ws") + "?after={checkpoint}"
             fields |= {"url": url, "checkpoint_field": "n", "checkpoint_start": "0"}
             if kind == "queued websocket":

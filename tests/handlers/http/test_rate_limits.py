@@ -23,7 +23,7 @@ TOLD = ["websockets", "picows", "http_poll", "source.http", "webhook"]
 KINDS = ("websocket", "http_poll", "source.http", "webhook")
 
 # 0 stands for a refusal that names no time.
-REFUSALS: dict[str, tuple[str, float]] = {
+REJECTIONS: dict[str, tuple[str, float]] = {
     "429": ("HTTP/1.1 429 Slow down", 0),
     "503": ("HTTP/1.1 503 Busy", 0),
     "HTTP/1.0": ("HTTP/1.0 429 Slow down\r\nRetry-After: 600", 600),
@@ -45,10 +45,10 @@ class Exchange:
         asked: The path of each request.
     """
 
-    def __init__(self, refusal: str = "HTTP/1.1 200 OK", code: int = 0) -> None:
+    def __init__(self, rejection: str = "HTTP/1.1 200 OK", code: int = 0) -> None:
         self.url = ""
         self.asked: list[str] = []
-        self._refusal = refusal
+        self._rejection = rejection
         self._code = code
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -65,8 +65,8 @@ class Exchange:
                 await reader.read()
             else:
                 now_s = time.time()
-                refusal = self._refusal.format(date=formatdate(now_s + 600, usegmt=True), unix=int(now_s + 600))
-                writer.write(f"{refusal}\r\nContent-Length: 2\r\nConnection: close\r\n\r\n[]".encode())
+                rejection = self._rejection.format(date=formatdate(now_s + 600, usegmt=True), unix=int(now_s + 600))
+                writer.write(f"{rejection}\r\nContent-Length: 2\r\nConnection: close\r\n\r\n[]".encode())
                 await writer.drain()
         writer.close()
 
@@ -118,11 +118,11 @@ async def refuse(exchange: Exchange, told: str, transport: Any, least_s: float) 
 # A 503 without a delay pauses only the webhook that got it, while another webhook at that host is open.
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("told", "refusal"), [pair for pair in itertools.product(TOLD, REFUSALS) if pair != ("webhook", "503")]
+    ("told", "rejection"), [pair for pair in itertools.product(TOLD, REJECTIONS) if pair != ("webhook", "503")]
 )
-def test_any_form_of_rate_limit_pauses_all_kinds(told: str, refusal: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_any_form_of_rate_limit_pauses_all_kinds(told: str, rejection: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cooldowns, "DEFAULT_BACKOFF_FIRST_S", 60.0)
-    words, seconds = REFUSALS[refusal]
+    words, seconds = REJECTIONS[rejection]
 
     asyncio.run(refuse(Exchange(words), *kind_and_transport(told), seconds or 60))
 

@@ -54,7 +54,7 @@ class Inbox:
         self.responses.append(response)
 
 
-class NotingClock(SystemClock):
+class RecordingClock(SystemClock):
     """
     Attributes:
         wakes_s: The time of day at which each sleep was to end.
@@ -175,12 +175,12 @@ def test_all_holds_share_connections_and_the_last_one_closes_them() -> None:
             peers = set()
             say = says(b"hello")
 
-            async def answer(request: web.Request) -> web.StreamResponse:
+            async def response(request: web.Request) -> web.StreamResponse:
                 assert request.transport is not None
                 peers.add(request.transport.get_extra_info("peername"))
                 return await say(request)
 
-            at.answer = answer
+            at.answer = response
             many = [
                 Held(inbox.kind, Resource(f"r{number}", kind="http_poll", url=at.url, interval=0.1), token=number)
                 for number in range(20)
@@ -221,13 +221,13 @@ def test_validators_are_sent_back_verbatim_and_304_is_no_change() -> None:
             inbox = Inbox()
             etag, modified = 'W/"a, \\"b"', "Sat, 29 Oct 1994 19:43:31 GMT"
 
-            async def answer(request: web.Request) -> web.StreamResponse:
+            async def reply(request: web.Request) -> web.StreamResponse:
                 headers = {"ETag": etag, "Last-Modified": modified}
                 if request.headers.get("If-None-Match") == etag:
                     return web.Response(status=304, headers=headers)
                 return web.Response(body=b"one", headers=headers)
 
-            at.answer = answer
+            at.answer = reply
             held = Held(inbox.kind, resource(at))
             await until(lambda: len(inbox.responses) >= 3)
             await held.release()
@@ -269,8 +269,8 @@ def test_204_means_no_change_in_json_mode() -> None:
             at.answer = says(b"", 204)
             held = Held(inbox.kind, resource(at, decode="json"))
             await until(lambda: len(inbox.responses) == 1)
-            for answer in (says(b"1"), says(b"", 204), says(b"1"), says(b"2")):
-                at.answer = answer
+            for response in (says(b"1"), says(b"", 204), says(b"1"), says(b"2")):
+                at.answer = response
                 heard = len(inbox.responses)
                 await until(lambda heard=heard: len(inbox.responses) >= heard + 2)
             await held.release()
@@ -584,7 +584,7 @@ def test_short_interval_saves_only_changes_and_resumes_by_phase() -> None:
             await until(lambda: len(at.asked) == 8)
             last = former.checkpoint  # a release during a poll saves its position
             await former.release()
-            clock = inbox.kind._clock = NotingClock()
+            clock = inbox.kind._clock = RecordingClock()
             following = Held(inbox.kind, subject, token=18, checkpoint=former.checkpoint)
             await until(lambda: len(at.asked) == 10)
             await following.release()
@@ -640,13 +640,13 @@ def test_every_cache_control_header_is_honoured() -> None:
     async def scenario() -> None:
         async with site() as at:
 
-            async def answer(request: web.Request) -> web.StreamResponse:
+            async def reply(request: web.Request) -> web.StreamResponse:
                 response = web.Response(body=b"one")
                 response.headers.add("Cache-Control", "max-age=60")
                 response.headers.add("Cache-Control", "no-cache")
                 return response
 
-            at.answer = answer
+            at.answer = reply
             held = Held(Inbox().kind, resource(at))
             await until(lambda: len(at.asked) == 3)
             await held.release()
@@ -878,11 +878,11 @@ def test_urls_that_fail_do_not_stop_the_polls_of_a_healthy_one_at_the_same_host(
         async with site() as at:
             polls: Counter[bool] = Counter()
 
-            async def answer(request: web.Request) -> web.Response:
+            async def response(request: web.Request) -> web.Response:
                 polls[request.path == "/good"] += 1
                 return web.Response(status=200 if request.path == "/good" else 500)
 
-            at.answer = answer
+            at.answer = response
             kind = Inbox().kind
             url = at.url.rstrip("/")
             bad = [
@@ -907,7 +907,7 @@ def test_endless_body_is_aborted() -> None:
     async def scenario() -> None:
         async with site() as at:
 
-            async def answer(request: web.Request) -> web.StreamResponse:
+            async def reply(request: web.Request) -> web.StreamResponse:
                 response = web.StreamResponse()
                 await response.prepare(request)
                 with contextlib.suppress(ConnectionError):
@@ -915,7 +915,7 @@ def test_endless_body_is_aborted() -> None:
                         await response.write(b"x" * 10_000)
                 return response
 
-            at.answer = answer
+            at.answer = reply
             held = Held(Inbox().kind, resource(at, max_bytes=50_000))
             await until(lambda: held.handle.condition is Condition.RETRYING)
             await held.release()
@@ -936,12 +936,12 @@ def test_response_after_lease_expiry_is_dropped() -> None:
             inbox = Inbox()
             asked = asyncio.Event()
 
-            async def answer(request: web.Request) -> web.StreamResponse:
+            async def response(request: web.Request) -> web.StreamResponse:
                 asked.set()
                 await asyncio.sleep(0.1)
                 return web.Response(body=b"too late")
 
-            at.answer = answer
+            at.answer = response
             held = Held(inbox.kind, resource(at))
             await asked.wait()
             held.lease.deadline = 0.0

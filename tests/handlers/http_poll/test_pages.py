@@ -118,12 +118,12 @@ def test_a_link_header_leads_to_a_new_page_after_an_unchanged_one() -> None:
             async def link(response: Response) -> Any:
                 return "?page=2" if "Link" in response.headers else None
 
-            async def answer(request: web.Request) -> web.StreamResponse:
+            async def reply(request: web.Request) -> web.StreamResponse:
                 page = int(request.query.get("page", 1))
                 headers = {"Link": '<?page=2>; rel="next"'} if page == 1 and len(at.asked) > 2 else {}
                 return web.json_response({"item": page}, headers=headers)
 
-            at.answer = answer
+            at.answer = reply
             reader.callbacks.register("link", link)
             held = Held(reader.kind, resource(at, next_request="link"))
             await until(lambda: len(at.asked) >= 7)
@@ -145,10 +145,10 @@ def test_an_empty_page_keeps_the_cursor_without_storing_the_url(with_url: bool) 
                     return {"params": {"since": response.data["item"]}, "later": True}
                 return {"url": response.url, "later": True} if with_url else {"later": True}
 
-            async def answer(request: web.Request) -> web.StreamResponse:
+            async def reply(request: web.Request) -> web.StreamResponse:
                 return web.json_response({"item": None if "since" in request.query else 7})
 
-            at.answer = answer
+            at.answer = reply
             reader.callbacks.register("cursor", cursor)
             held = Held(reader.kind, resource(at, next_request="cursor"))
             await until(lambda: len(at.asked) >= 4)
@@ -220,10 +220,10 @@ def test_saved_cursor_is_used_for_the_next_poll_and_kept_until_it_changes() -> N
             async def later(response: Response) -> Any:
                 return {"params": {"since": 7}, "later": True}
 
-            async def answer(request: web.Request) -> web.StreamResponse:
+            async def reply(request: web.Request) -> web.StreamResponse:
                 return web.json_response({"item": int(request.query.get("since", 0))})
 
-            at.answer = answer
+            at.answer = reply
             reader.callbacks.register("later", later)
             began_s = time.monotonic()
             held = Held(reader.kind, resource(at, next_request="later"))
@@ -402,11 +402,11 @@ def test_vanished_page_with_a_successful_status_does_not_hide_the_list(body: byt
             held = Held(reader.kind, resource(at, interval=0.01))
             await until(lambda: len(reader.changes) == 2)
 
-            async def answer(request: web.Request) -> web.StreamResponse:
+            async def response(request: web.Request) -> web.StreamResponse:
                 is_first = "page" not in request.query
                 return await book.answer(request) if is_first else web.Response(body=body, status=200 if body else 204)
 
-            at.answer, asked = answer, len(at.asked)
+            at.answer, asked = response, len(at.asked)
             await until(lambda: sum(one.query == "key=k" for one in at.asked[asked:]) >= 3)
             await held.release()
 

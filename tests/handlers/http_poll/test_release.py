@@ -26,7 +26,7 @@ def test_release_waits_for_the_poll_or_leaves_it_due(step, finishes):
                 reached.set()
                 await go_on.wait()
 
-        async def answer(request):
+        async def reply(request):
             await pause_at("request")
             return web.Response(text="news")
 
@@ -36,7 +36,7 @@ def test_release_waits_for_the_poll_or_leaves_it_due(step, finishes):
 
         inbox.callbacks.register("slow", slow)
         async with site() as at:
-            at.answer = answer
+            at.answer = reply
             held = Held(inbox.kind, resource(at, interval=3600, on_change="slow"))
             await reached.wait()
 
@@ -56,14 +56,14 @@ def test_unchanged_poll_that_finishes_during_a_release_is_not_left_due():
     async def scenario():
         reached, go_on = asyncio.Event(), asyncio.Event()
 
-        async def answer(request):
+        async def response(request):
             if len(at.asked) == 2:
                 reached.set()
                 await go_on.wait()
             return web.Response(text="the same")
 
         async with site() as at:
-            at.answer = answer
+            at.answer = response
             held = Held(Inbox().kind, resource(at, interval=0.1))
             await reached.wait()
 

@@ -39,7 +39,7 @@ def in_loop(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
 def streams(*chunks: bytes, then: str = "stays", content_type: str = SSE, **headers: str) -> Answer:
     """Send *chunks*. Then the response "stays" open, "ends" cleanly, or "breaks"."""
 
-    async def answer(request: web.Request) -> web.StreamResponse:
+    async def reply(request: web.Request) -> web.StreamResponse:
         named = {name.replace("_", "-"): value for name, value in headers.items()}
         response = web.StreamResponse(headers={"Content-Type": content_type, **named})
         await response.prepare(request)
@@ -52,7 +52,7 @@ def streams(*chunks: bytes, then: str = "stays", content_type: str = SSE, **head
             request.transport.close()
         return response
 
-    return answer
+    return reply
 
 
 def in_turn(*answers: Answer) -> Answer:
@@ -172,14 +172,14 @@ async def test_events_received_before_the_connection_broke_are_delivered(when_fu
 async def test_a_malformed_chunk_ends_the_connection_without_an_idle_timeout() -> None:
     async with site() as at:
 
-        async def answer(request: web.Request) -> web.StreamResponse:
+        async def reply(request: web.Request) -> web.StreamResponse:
             response = await streams(b"data: a\n\n", then="ends")(request)
             await until(lambda: app.data)
             request.transport.write(b"no chunk size\r\n")
             await asyncio.Event().wait()
             return response
 
-        at.answer, app = in_turn(answer, streams()), App(at)
+        at.answer, app = in_turn(reply, streams()), App(at)
         app.hold(idle_timeout="off")
         assert (await app.failure())[1] == "connection lost: the response is incomplete or malformed"
         await app.held.release()

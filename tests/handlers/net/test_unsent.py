@@ -117,7 +117,7 @@ def test_fence_discards_unsent_data_while_the_loop_is_blocked(deaf: Deaf, run_sc
         fence.register(7, 1, transport.get_extra_info("socket"))
         await flood(transport)
 
-        fence.cut(7)
+        fence.force_close(7)
 
         assert deaf.late_bytes() == 0
         transport.abort()
@@ -166,8 +166,8 @@ def test_a_connection_without_queued_data_ends_without_a_reset() -> None:
         fence.opened(7, 1, guarded=True)
         fence.register(7, 1, sock)
 
-        fence.cut(7)
-        fence.cut(7)
+        fence.force_close(7)
+        fence.force_close(7)
 
         with deaf.sock:
             assert deaf.sock.recv(1) == b""

@@ -97,13 +97,13 @@ def test_a_signed_url_is_sent_as_it_was_signed_by_every_kind(kind: str, monkeypa
     signature = quote(base64.b64encode(hashlib.sha512(signed.encode()).digest()), safe="")
     asked: list[tuple[str, list[str]]] = []
 
-    async def answer(request: web.Request) -> web.StreamResponse:
+    async def response(request: web.Request) -> web.StreamResponse:
         asked.append((request.raw_path, request.headers.getall("Host")))
         return web.Response(text="[]")
 
     async def scenario() -> None:
         server = TestServer(web.Application())
-        server.app.router.add_route("*", "/{path:.*}", answer)
+        server.app.router.add_route("*", "/{path:.*}", response)
         transport: Any = kind if kind in ("websockets", "picows") else "websockets"
         async with server, ResourceManager(cluster="orders", node="a", websocket_transport=transport) as drm:
             here = f"127.0.0.1:{server.port}"

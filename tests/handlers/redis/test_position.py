@@ -13,7 +13,7 @@ UNCOUNTED = StreamInfo(first="8-0", last="10-0", length=3, added=0)
 
 
 @pytest.mark.parametrize(
-    ("info", "mark", "cut_off"),
+    ("info", "mark", "trimmed"),
     [
         (TEN, Mark("10-0", 10), 0),
         (TEN, Mark("8-0", 8), 0),
@@ -29,8 +29,8 @@ UNCOUNTED = StreamInfo(first="8-0", last="10-0", length=3, added=0)
         (StreamInfo(first="", last="10-0", length=0, added=10), Mark("10-0", 10), 0),
     ],
 )
-def test_trimmed_unread_entries_are_counted_where_the_server_allows(info: StreamInfo, mark: Mark, cut_off: int) -> None:
-    assert info.cut_off(mark) == cut_off
+def test_trimmed_unread_entries_are_counted_where_the_server_allows(info: StreamInfo, mark: Mark, trimmed: int) -> None:
+    assert info.trimmed(mark) == trimmed
 
 
 def test_ids_are_compared_as_numbers() -> None:

@@ -71,5 +71,5 @@ class Receiver:
         self.received.append(received)
         assert request.transport is not None
         self.ports.append(request.transport.get_extra_info("peername")[1])
-        answer = self.answer(received)
-        return await answer if asyncio.iscoroutine(answer) or isinstance(answer, Awaitable) else answer
+        response = self.answer(received)
+        return await response if asyncio.iscoroutine(response) or isinstance(response, Awaitable) else response

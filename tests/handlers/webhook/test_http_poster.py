@@ -139,10 +139,10 @@ async def scripted(*answers: bytes | None, in_one: bool = False) -> AsyncIterato
             while True:
                 await reader.readuntil(b"\r\n\r\n{}")
                 asked.append(number)
-                answer = left.pop(0)
-                if answer is None:
+                response = left.pop(0)
+                if response is None:
                     break
-                head, end, body = (answer, b"", b"") if in_one else answer.partition(b"\r\n\r\n")
+                head, end, body = (response, b"", b"") if in_one else response.partition(b"\r\n\r\n")
                 writer.write(head + end)
                 await asyncio.sleep(0.02 if body else 0)
                 writer.write(body)
@@ -237,10 +237,10 @@ def test_a_new_connection_that_is_lost_is_a_failure():
 
 def test_unsolicited_response_is_not_matched_to_the_next_request():
     """RFC 9112, section 9.2."""
-    refusal = b"HTTP/1.1 500 No\r\nContent-Length: 0\r\n\r\n"
+    rejection = b"HTTP/1.1 500 No\r\nContent-Length: 0\r\n\r\n"
 
     async def scenario(poster: HttpPoster, receiver: Receiver) -> None:
-        async with scripted(OK + OK, refusal) as (url, asked):
+        async with scripted(OK + OK, rejection) as (url, asked):
             assert (await poster.post(HOLD, post_to(url))).status == 200
             await asyncio.sleep(0.1)
             assert (await poster.post(HOLD, post_to(url))).status == 500
@@ -295,12 +295,12 @@ def test_idle_clients_are_closed_but_not_one_with_a_request(monkeypatch: pytest.
         await poster.post(HOLD, post_to(receiver.url, LOOPBACK[:1]))
         [idle] = poster._clients.values()
 
-        async def answer(received: Received) -> web.Response:
+        async def response(received: Received) -> web.Response:
             await until(lambda: idle.client._session.closed)
             await asyncio.sleep(0.1)
             return web.Response(status=204)
 
-        receiver.answer = answer
+        receiver.answer = response
 
         assert (await poster.post(HOLD, post_to(receiver.url))).status == 204
         await until(lambda: not poster._clients and poster._sweeper.done())

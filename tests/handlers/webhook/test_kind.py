@@ -248,11 +248,11 @@ def test_retry_after_applies_to_the_whole_subscription():
     async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         at: list[float] = []
 
-        def answer(received: Received) -> web.Response:
+        def response(received: Received) -> web.Response:
             at.append(asyncio.get_running_loop().time())
             return web.Response(status=429, headers={"Retry-After": "1"}) if len(at) == 1 else web.Response()
 
-        receiver.answer = answer
+        receiver.answer = response
         await drm.add(hook(receiver))
         await drm.publish("orders", 1)
         await until(lambda: any(delivery.reason for delivery in deliveries(drm)))
@@ -359,12 +359,12 @@ def test_slow_receivers_do_not_hold_up_the_events_of_others(monkeypatch: pytest.
     monkeypatch.setattr(webhook_kind, "POSTS_MAX", 1)
 
     async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
-        async def answer(received: Received) -> web.Response:
+        async def response(received: Received) -> web.Response:
             if received.body == b"slow":
                 await asyncio.sleep(60)
             return web.Response()
 
-        receiver.answer = answer
+        receiver.answer = response
         await drm.add(hook(receiver, "slow", topics="slow"), hook(receiver, "quick", topics="quick"))
         for _ in range(3):
             await drm.publish("slow", "slow")

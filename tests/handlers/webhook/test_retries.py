@@ -64,7 +64,7 @@ def test_retry_reads_all_secrets_again(tmp_path, monkeypatch, meanwhile):
             file.write_text(value)
 
     async def scenario(drm, receiver):
-        async def answer(received):
+        async def response(received):
             if received.headers["token"] == "new-token":
                 return web.Response()
             write(OTHER_SECRET if meanwhile is None else meanwhile, "new-token", "new-path")
@@ -79,7 +79,7 @@ def test_retry_reads_all_secrets_again(tmp_path, monkeypatch, meanwhile):
                 key.write_text(OTHER_SECRET)
 
         write(SECRET, "old-token", "old-path")
-        receiver.answer = answer
+        receiver.answer = response
         secrets = {"secret": f"{{file:{key}}}", "headers": {"Token": f"{{file:{token}}}"}, "url_secrets": True}
         await drm.add(hook(receiver, url=f"{receiver.url}/{{file:{path}}}", retry_schedule=[0.01], **secrets))
         await drm.publish("orders", 7)

@@ -397,7 +397,7 @@ def test_cooldown_that_starts_during_the_hook_prevents_the_connection() -> None:
         def lost(self) -> None:
             raise AssertionError("nothing was lost")
 
-        def answered(self) -> None:
+        def record_healthy(self) -> None:
             raise AssertionError("nobody has answered")
 
     async def scenario() -> None:

@@ -387,7 +387,7 @@ def test_a_proxy_is_used_if_the_resource_asks_for_one() -> None:
             await held.until_open()
             assert asked == [f"CONNECT 127.0.0.1:{third_party.port} HTTP/1.1"]
 
-            held.fence.cut(held.hold.token)
+            held.fence.force_close(held.hold.token)
             await until(lambda: not third_party.diary.stays()[0].lasts)
             await held.release()
 
@@ -471,7 +471,7 @@ def test_fence_closes_the_connection_while_the_loop_is_blocked() -> None:
             await held.until_open()
 
             held.lease.deadline = 0.0
-            held.fence.cut(held.hold.token)
+            held.fence.force_close(held.hold.token)
             await until(lambda: not third_party.diary.stays()[0].lasts)
 
             await asyncio.wait({held.task})

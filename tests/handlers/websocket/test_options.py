@@ -410,7 +410,7 @@ def test_missing_pong_closes_the_connection_unless_disabled(fields: dict[str, An
             if lost:
                 assert "1011" in str(held.told)
                 assert "ping timeout" in str(held.told)
-            held.handle.cut()
+            held.handle.force_close()
             await asyncio.wait({held.task})
 
     run_scenario(scenario)
@@ -729,7 +729,7 @@ def test_send_waits_until_the_kernel_has_accepted_all_data() -> None:
             await asyncio.sleep(0.3)
 
             assert not sending.done()
-            held.handle.cut()
+            held.handle.force_close()
             with pytest.raises((ConnectionClosed, Fenced)):
                 await sending
             await asyncio.wait({held.task})

@@ -94,7 +94,7 @@ def is_open(drm: ResourceManager, *ids: str) -> bool:
     return all(states.get(id) == "open" for id in ids)
 
 
-async def refusal(drm: ResourceManager, id: str, data: str | bytes = "x", timeout: float = PATIENCE_S) -> str:
+async def rejection(drm: ResourceManager, id: str, data: str | bytes = "x", timeout: float = PATIENCE_S) -> str:
     with pytest.raises(ClusterRefused) as refused:
         await drm.send(id, data, timeout=timeout)
     return refused.value.reason
@@ -137,7 +137,7 @@ def test_text_binary_and_large_messages_arrive_intact(tmp_path: Path) -> None:
 
             for id in ("r1", "r2", "r3"):
                 assert [data for _, to, data in senders.sent if to == id] == ["ä", b"\x00\xff", "", large]
-            assert await refusal(drms["a"], "r1", large + b"x") == "too-large"
+            assert await rejection(drms["a"], "r1", large + b"x") == "too-large"
 
     run_scenario(scenario)
 
@@ -172,12 +172,12 @@ def test_rejection_has_a_reason_and_sends_nothing(tmp_path: Path) -> None:
 
             senders.ends = refuse
             for drm in drms.values():
-                assert await refusal(drm, "nobody") == "not-found"
-                assert await refusal(drm, "mute") == "no-send"
-                assert await refusal(drm, "line") == "refused"
+                assert await rejection(drm, "nobody") == "not-found"
+                assert await rejection(drm, "mute") == "no-send"
+                assert await rejection(drm, "line") == "refused"
             # It may open until the time is over.
             holder = next(view.holder for view in drms["a"].assignments() if view.resource == "slow")
-            assert await refusal(drms[holder], "slow", timeout=0.2) == "not-open"
+            assert await rejection(drms[holder], "slow", timeout=0.2) == "not-open"
             assert senders.sent == []
             with pytest.raises(ConfigurationError):
                 await drms["a"].send("line", 7)  # type: ignore[arg-type]
@@ -216,7 +216,7 @@ def unanswered(drm: ResourceManager) -> int:
     """Return how many requests of other nodes *drm* has not answered."""
     replica = drm._node.engine._replica
     assert replica is not None
-    return len(replica.questions._unanswered)
+    return len(replica.questions._outstanding)
 
 
 def test_every_request_to_send_is_answered(tmp_path: Path) -> None:
@@ -242,7 +242,7 @@ def test_every_request_to_send_is_answered(tmp_path: Path) -> None:
                     await drm.send("r1", "x", timeout=5)
             senders.ends = refuse_in_no_utf_8
             for drm in drms.values():
-                assert await refusal(drm, "r1") == "refused"
+                assert await rejection(drm, "r1") == "refused"
             await until(lambda: all(unanswered(drm) == 0 for drm in drms.values()))
 
             senders.ends = None

@@ -23,7 +23,7 @@ def holder(drm: ResourceManager, id: str) -> str | None:
     return next(row["holder"] for row in drm.resources() if row["id"] == id)
 
 
-async def refusal(drm: ResourceManager, id: str) -> str:
+async def rejection(drm: ResourceManager, id: str) -> str:
     with pytest.raises(ClusterRefused) as refused:
         await drm.reconnect(id)
     return refused.value.reason
@@ -70,8 +70,8 @@ def test_reconnect_without_a_holder_is_rejected_with_the_reason() -> None:
             await drm.pause("r2")
             await until(lambda: is_open(drm, "r1") and holder(drm, "r2") is None)
 
-            assert await refusal(drm, "r2") == "not-held"
-            assert await refusal(drm, "r3") == "not-found"
+            assert await rejection(drm, "r2") == "not-held"
+            assert await rejection(drm, "r3") == "not-found"
 
     asyncio.run(scenario())
 

@@ -13,7 +13,7 @@ import pytest
 
 from pydrm import Client, Hold, Resource, ResourceManager, Unavailable
 from pydrm.admin import AdminServer
-from pydrm.agent.relay.messages import REPLY_BYTES_MAX, OrderAnswer, answer_of, encoded
+from pydrm.agent.relay.messages import REPLY_BYTES_MAX, OrderResponse, answer_of, encoded
 from pydrm.testing.node_process import run_cli
 from tests.manager.api.test_messaging import Senders, cluster, is_open, run_scenario
 from tests.waiting import PATIENCE_S, until
@@ -100,6 +100,6 @@ def test_old_and_new_nodes_decode_each_others_responses() -> None:
         detail: str = ""
         withheld: int = 0
 
-    assert msgspec.msgpack.decode(encoded(OrderAnswer.delivered([1])), type=Released) == Released("delivered")
+    assert msgspec.msgpack.decode(encoded(OrderResponse.delivered([1])), type=Released) == Released("delivered")
     assert answer_of(encoded(Released("delivered"))).result("a", 1).reply is None
-    assert msgspec.msgpack.decode(encoded(OrderAnswer("not-open", is_busy=True)), type=Released).outcome == "not-open"
+    assert msgspec.msgpack.decode(encoded(OrderResponse("not-open", is_busy=True)), type=Released).outcome == "not-open"

@@ -20,22 +20,22 @@ pytestmark = pytest.mark.pure
 def ask(cluster: SimulatedCluster, name: str, request: Callable[[ResourceManager], Awaitable[None]]) -> str:
     """Make a request on node *name*; return "done", or its error."""
     node = cluster.nodes[name]
-    answers: list[str] = []
+    responses: list[str] = []
 
     async def asked() -> None:
         assert node.manager is not None
         try:
             await request(node.manager)
-            answers.append("done")
+            responses.append("done")
         except DrmError as error:
             reason = error.reason if isinstance(error, ClusterRefused) else type(error).__name__
-            answers.append(f"{reason}: {error}")
+            responses.append(f"{reason}: {error}")
 
     node.host.app.call_soon(lambda: node.host.app.create_task(asked()))
-    while not answers:
+    while not responses:
         cluster.run(0.25)
     cluster.run(0.5)  # the other nodes apply it too
-    return answers[0]
+    return responses[0]
 
 
 @pytest.fixture
@@ -68,49 +68,49 @@ def test_adding_a_voter_again_changes_nothing(cluster: SimulatedCluster):
 
 def test_a_node_that_does_not_run_gets_no_vote(cluster: SimulatedCluster):
     """The error tells how to start it."""
-    answer = ask(cluster, "a", lambda drm: drm.voters.add("d"))
+    response = ask(cluster, "a", lambda drm: drm.voters.add("d"))
 
-    assert answer.startswith("not-found: d is not connected to a: start it, with the same cluster")
+    assert response.startswith("not-found: d is not connected to a: start it, with the same cluster")
 
 
 def test_a_worker_gets_no_vote(cluster: SimulatedCluster):
     """It may have no data directory, and would forget how it voted."""
-    answer = ask(cluster, "a", lambda drm: drm.voters.add("w1"))
+    response = ask(cluster, "a", lambda drm: drm.voters.add("w1"))
 
-    assert answer.startswith("conflict: w1 is a worker")
+    assert response.startswith("conflict: w1 is a worker")
 
 
 def test_a_node_without_a_vote_cannot_lose_one(cluster: SimulatedCluster):
-    answer = ask(cluster, "a", lambda drm: drm.voters.remove("w1"))
+    response = ask(cluster, "a", lambda drm: drm.voters.remove("w1"))
 
-    assert answer == "not-found: w1 is not a voter; the voters are a, b, c"
+    assert response == "not-found: w1 is not a voter; the voters are a, b, c"
 
 
 def test_a_worker_that_has_left_is_forgotten_rather_than_removed(cluster: SimulatedCluster):
     cluster.kill("w1")
     cluster.run(5.0)
 
-    answer = ask(cluster, "a", lambda drm: drm.voters.remove("w1"))
+    response = ask(cluster, "a", lambda drm: drm.voters.remove("w1"))
 
-    assert answer.endswith("To drop a worker that has left: pydrm nodes forget w1")
+    assert response.endswith("To drop a worker that has left: pydrm nodes forget w1")
 
 
 def test_last_voter_cannot_be_removed():
     with SimulatedCluster(5, nodes=1) as cluster:
         cluster.run(2.0)
 
-        answer = ask(cluster, "a", lambda drm: drm.voters.remove("a"))
+        response = ask(cluster, "a", lambda drm: drm.voters.remove("a"))
 
-    assert answer == "invalid: the cluster rejected the request: a is the last voter"
+    assert response == "invalid: the cluster rejected the request: a is the last voter"
 
 
 def test_nothing_changes_without_quorum(cluster: SimulatedCluster):
     cluster.kill("b")
     cluster.kill("c")
 
-    answer = ask(cluster, "a", lambda drm: drm.voters.remove("c"))
+    response = ask(cluster, "a", lambda drm: drm.voters.remove("c"))
 
-    assert answer.startswith("Unavailable")
+    assert response.startswith("Unavailable")
     assert voters(cluster, "a") == ["a", "b", "c"]
 
 
@@ -124,10 +124,10 @@ def test_a_vote_that_the_quorum_needs_is_kept(cluster: SimulatedCluster, change:
     cluster.kill(victim)
     cluster.run(dead_s)
 
-    answer = ask(cluster, "a", lambda drm: getattr(drm.voters, change)(other))
+    response = ask(cluster, "a", lambda drm: getattr(drm.voters, change)(other))
 
-    assert answer.startswith(f"conflict: {other} keeps its vote, because quorum would be lost")
-    assert f"{victim} is {why}" in answer
+    assert response.startswith(f"conflict: {other} keeps its vote, because quorum would be lost")
+    assert f"{victim} is {why}" in response
     assert ask(cluster, "a", lambda drm: drm.voters.remove(victim)) == "done"
     assert voters(cluster, "a") == ["a", other]
 
@@ -138,8 +138,8 @@ def test_a_removal_without_quorum_is_not_committed_by_the_voter_that_returns(clu
     cluster.kill("c")
     cluster.run(3.0)
 
-    answer = ask(cluster, "a", lambda drm: drm.voters.remove("c", timeout=1))
-    assert answer.startswith("Unavailable: no quorum, so the removal of c was not proposed")
+    response = ask(cluster, "a", lambda drm: drm.voters.remove("c", timeout=1))
+    assert response.startswith("Unavailable: no quorum, so the removal of c was not proposed")
     cluster.change_voters("remove", "c", via="a")
     cluster.run(0.5)
     cluster.start("c")
@@ -160,9 +160,9 @@ def test_the_error_after_a_committed_removal_says_that_it_is_done(
 
     monkeypatch.setattr(Engine, "_prove", prove_without_quorum)
 
-    answer = ask(cluster, "a", lambda drm: drm.voters.remove("c", timeout=5))
+    response = ask(cluster, "a", lambda drm: drm.voters.remove("c", timeout=5))
 
-    assert answer.startswith("Unavailable: c is removed from the voters, but")
+    assert response.startswith("Unavailable: c is removed from the voters, but")
     assert voters(cluster, "a") == ["a", "b"]
 
 
@@ -204,9 +204,9 @@ def test_interrupted_replacement_resumes(cluster: SimulatedCluster):
     cluster.kill("c")
     assert ask(cluster, "a", lambda drm: drm.voters.remove("c")) == "done"
 
-    answer = ask(cluster, "a", lambda drm: drm.voters.replace("c", timeout=5))
+    response = ask(cluster, "a", lambda drm: drm.voters.replace("c", timeout=5))
 
-    assert answer.startswith("Unavailable: c was removed from the voters but not added again yet")
+    assert response.startswith("Unavailable: c was removed from the voters but not added again yet")
 
 
 def test_a_change_shows_on_the_node_that_made_it(cluster: SimulatedCluster):

@@ -17,8 +17,8 @@ from pydrm.core.commands.nodes import Join
 from pydrm.core.commands.request import Request
 from pydrm.core.commands.settings import Form, RaiseProtocol, StartTokens
 from pydrm.core.machine import apply
-from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.records.settings import Voter
+from pydrm.core.state.responses import Done, Reason, Rejected
 from pydrm.core.state.state import State
 from pydrm.manager.lifecycle.first_token import FirstToken
 from pydrm.system.clock import SystemClock
@@ -104,12 +104,12 @@ def test_an_event_that_is_published_during_the_start_does_not_use_up_a_low_numbe
 
 
 def test_a_rejected_command_is_proposed_again() -> None:
-    state, rejections = State(), [Refused(Reason.STALE)]
+    state, rejections = State(), [Rejected(Reason.STALE)]
     for command in (Form("orders", (Voter("a", "id"),), 2000), Join("a", "n", 0, 2000, protocol=3), RaiseProtocol(3)):
         apply(state, Request(command))
 
     async def propose(command: StartTokens, timeout: float) -> object:
-        return rejections.pop() if rejections else apply(state, Request(command)).answer
+        return rejections.pop() if rejections else apply(state, Request(command)).response
 
     engine: Any = SimpleNamespace(state=state, propose=propose)
     config = Config.load(cluster="orders", node="a", first_token=500)
@@ -139,12 +139,12 @@ def test_the_command_needs_protocol_3_and_takes_effect_once() -> None:
     for command in (Form("orders", (Voter("a", "id"),), 2000), Join("a", "nonce", 0, 2000, protocol=3)):
         apply(state, Request(command))
 
-    early = apply(state, Request(StartTokens(500))).answer
+    early = apply(state, Request(StartTokens(500))).response
     apply(state, Request(RaiseProtocol(3)))
-    invalid, first, second = (apply(state, Request(StartTokens(number))).answer for number in (2**53, 500, 900))
+    invalid, first, second = (apply(state, Request(StartTokens(number))).response for number in (2**53, 500, 900))
 
-    assert isinstance(early, Refused) and early.reason is Reason.UNSUPPORTED
-    assert isinstance(invalid, Refused) and invalid.reason is Reason.INVALID
+    assert isinstance(early, Rejected) and early.reason is Reason.UNSUPPORTED
+    assert isinstance(invalid, Rejected) and invalid.reason is Reason.INVALID
     assert (first, second, state.next_number) == (Done(updated=1), Done(unchanged=1), 500)
 
 

@@ -12,8 +12,8 @@ from pydrm.core.commands.handles import HandleReport, Report
 from pydrm.core.commands.resources import PauseResources
 from pydrm.core.protocol_history import Since
 from pydrm.core.state import history
-from pydrm.core.state.answers import Done
 from pydrm.core.state.records.assignments import Condition
+from pydrm.core.state.responses import Done
 from pydrm.manager.views.history import history_of, watch
 from pydrm.manager.views.why import why_of
 from pydrm.system.clock import SystemClock

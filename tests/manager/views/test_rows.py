@@ -9,10 +9,10 @@ from pydrm.core.codec import definition_of
 from pydrm.core.commands.handles import HandleRef, HandleReport, Report
 from pydrm.core.commands.nodes import Describe
 from pydrm.core.commands.resources import AddResources, EndQuarantine, PauseResources
-from pydrm.core.state.answers import Done
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.definitions import Definition
 from pydrm.core.state.records.resource import Resource
+from pydrm.core.state.responses import Done
 from pydrm.core.state.state import State
 from pydrm.manager.views.rows import (
     AssignmentView,

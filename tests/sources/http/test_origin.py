@@ -567,10 +567,10 @@ def test_server_rate_limit_is_honoured() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("max_retry", [60, 0])
-@pytest.mark.parametrize("refusal", ["return 429", "return 403", "add_header Retry-After 1 always; return 503"])
-def test_rate_limit_never_shortens_the_fetch_interval(refusal: str, max_retry: float) -> None:
+@pytest.mark.parametrize("rejection", ["return 429", "return 403", "add_header Retry-After 1 always; return 503"])
+def test_rate_limit_never_shortens_the_fetch_interval(rejection: str, max_retry: float) -> None:
     """Also if the node gives up, and the agent runs the source again."""
-    locations = f"location = /busy {{ {refusal}; }}"
+    locations = f"location = /busy {{ {rejection}; }}"
 
     async def scenario() -> None:
         with Nginx(locations) as nginx:
@@ -619,10 +619,10 @@ def address(server: asyncio.Server) -> str:
 
 def test_a_redirect_in_no_known_encoding_is_shown_as_it_came() -> None:
     """Latin-1 is common there. Invalid Unicode in the Raft log would stop the node."""
-    answer = b"HTTP/1.1 302 Found\r\nLocation: /caf\xe9\r\nContent-Length: 0\r\n\r\n"
+    response = b"HTTP/1.1 302 Found\r\nLocation: /caf\xe9\r\nContent-Length: 0\r\n\r\n"
 
     async def scenario() -> None:
-        async with await saying(answer, []) as server, manager() as drm:
+        async with await saying(response, []) as server, manager() as drm:
             await drm.add(Resource("other", kind="idle"))
             await drm.add(Resource("feed", kind="source.http", url=address(server)))
 
@@ -635,11 +635,11 @@ def test_a_redirect_in_no_known_encoding_is_shown_as_it_came() -> None:
 def test_unstorable_validator_is_ignored() -> None:
     """An ETag may contain obs-text (RFC 9110), which is not UTF-8."""
     body = json.dumps([entry("r1")]).encode()
-    answer = b'HTTP/1.1 200 OK\r\nETag: "\xe9"\r\nContent-Length: %d\r\n\r\n%b' % (len(body), body)
+    response = b'HTTP/1.1 200 OK\r\nETag: "\xe9"\r\nContent-Length: %d\r\n\r\n%b' % (len(body), body)
     asked: list[bytes] = []
 
     async def scenario() -> None:
-        async with await saying(answer, asked) as server, manager() as drm:
+        async with await saying(response, asked) as server, manager() as drm:
             await drm.add(Resource("feed", kind="source.http", url=address(server), poll=0.05))
 
             await until(lambda: len(asked) > 3)

@@ -91,12 +91,12 @@ def test_next_page_is_relative_to_the_redirect_target() -> None:
         "/v2/two": says(b"id\nb"),
     }
 
-    async def answer(request: web.Request) -> web.StreamResponse:
+    async def response(request: web.Request) -> web.StreamResponse:
         return await pages[request.path](request)
 
     async def scenario() -> None:
         async with site() as at, manager() as drm:
-            at.answer = answer
+            at.answer = response
             await drm.add(
                 HttpSource("feed", url=at.url, format="csv", follow_redirects=True, defaults={"kind": "idle"})
             )

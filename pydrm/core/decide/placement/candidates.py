@@ -157,7 +157,7 @@ class Candidates:
             excluded = (*excluded, *[name for name in able if near[name] > fewest])
         name = loads.least(previous, excluded, assignment.weight)
         if apart and name is not None:
-            self.note_move(apart, None, name)
+            self.record_move(apart, None, name)
         if name is not None and assignment.group in self._state.per_node:
             self.take_room(assignment.group, name)
         return name
@@ -202,7 +202,7 @@ class Candidates:
             counts = self._companions[apart] = self._state.index.companions.by_place(apart, self.places)
         return counts
 
-    def note_move(self, apart: str, giver: str | None, receiver: str) -> None:
+    def record_move(self, apart: str, giver: str | None, receiver: str) -> None:
         """Count a resource on its next node now, because more may be placed before the state is updated."""
         counts = self._companions_by_place(apart)
         counts[self.places[receiver]] += 1

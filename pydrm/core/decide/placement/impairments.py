@@ -15,21 +15,21 @@ Since protocol 3.
 from __future__ import annotations
 
 from pydrm.core.commands.nodes import Assess
-from pydrm.core.decide.decision import Decision, current, refused
+from pydrm.core.decide.decision import Decision, current, rejected
 from pydrm.core.decide.draft import Draft
 from pydrm.core.decide.handoff import Trigger
 from pydrm.core.decide.placement.candidates import Candidates
-from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import Cause, ImpairmentChanged
 from pydrm.core.state.records.assignments import Holder, Phase
 from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
 from pydrm.core.state.records.rebalancing import Impairment
+from pydrm.core.state.responses import Done, Reason, Rejected
 from pydrm.core.state.state import State
 
 
 def decide_assess(state: State, command: Assess) -> Decision:
     node = current(state, command.node, command.incarnation)
-    if isinstance(node, Refused):
+    if isinstance(node, Rejected):
         return Decision(node)
     draft = Draft(state)
     reason = command.reason[:REASON_CHARACTERS_MAX]
@@ -40,9 +40,9 @@ def decide_assess(state: State, command: Assess) -> Decision:
         assignment = state.assignments.get((command.trial, 0))
         holder = assignment.holder if assignment is not None and assignment.phase is Phase.HELD else None
         if assignment is None or holder is None or holder.node == node.name or assignment.previous:
-            return refused(Reason.STALE, f"{command.trial} cannot be moved to {node.name} now")
+            return rejected(Reason.STALE, f"{command.trial} cannot be moved to {node.name} now")
         if why_not := Candidates(state).why_not(assignment, node.name):
-            return refused(Reason.INVALID, f"{node.name} cannot hold {command.trial}: {why_not}")
+            return rejected(Reason.INVALID, f"{node.name} cannot hold {command.trial}: {why_not}")
         target = Holder(node.name, node.incarnation, draft.number(), state.records[command.trial].revision)
         draft.apply_trigger(assignment.key, Trigger.MOVED, Cause.TRIAL, target=target)
     return Decision(Done(), tuple(draft.changes))

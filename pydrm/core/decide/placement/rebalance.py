@@ -195,7 +195,7 @@ def begin_rebalancing(state: State, draft: Draft, candidates: Candidates, limit:
         loads[giver] -= assignment.weight
         loads[receiver] += assignment.weight
         if candidates.spreads and (apart := state.needs(assignment.resource).apart):
-            candidates.note_move(apart, giver, receiver)
+            candidates.record_move(apart, giver, receiver)
 
 
 def _next_move(

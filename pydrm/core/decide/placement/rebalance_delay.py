@@ -25,14 +25,14 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from pydrm.core.commands.nodes import Even, Trust
-from pydrm.core.decide.decision import Decision, refused
+from pydrm.core.decide.decision import Decision, rejected
 from pydrm.core.decide.placement.isolation import active_suspects, isolated, suspects_after
 from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
-from pydrm.core.state.answers import Done, Reason
 from pydrm.core.state.changes import Change, RebalanceStateChanged
 from pydrm.core.state.records.nodes import Node, NodeState
 from pydrm.core.state.records.rebalancing import RebalanceState, Unstable
+from pydrm.core.state.responses import Done, Reason
 from pydrm.core.state.state import State
 
 LOSSES_MIN = 3
@@ -93,7 +93,7 @@ def _crashing(state: State) -> tuple[str, ...]:
 
 def decide_rebalance(state: State, command: Even) -> Decision:
     if command.through != state.next_incarnation - 1:
-        return refused(Reason.STALE, f"incarnation {state.next_incarnation - 1} has joined since")
+        return rejected(Reason.STALE, f"incarnation {state.next_incarnation - 1} has joined since")
     living = sum(node.lives for node in state.nodes.values())
     losses = _newest_loss(state.rebalance_state)
     rebalance_state = RebalanceState(
@@ -105,9 +105,9 @@ def decide_rebalance(state: State, command: Even) -> Decision:
 def decide_trust(state: State, command: Trust) -> Decision:
     unstable = _of(state, command.node)
     if unstable is None or not unstable.avoided:
-        return refused(Reason.STALE, f"{command.node} is not passed over")
+        return rejected(Reason.STALE, f"{command.node} is not passed over")
     if unstable.number != command.number:
-        return refused(Reason.STALE, f"{command.node} has lost its lease again")
+        return rejected(Reason.STALE, f"{command.node} has lost its lease again")
     return Decision(Done(), changes_to(state, _with(state.rebalance_state, replace(unstable, avoided=False))))
 
 

@@ -260,7 +260,7 @@ class Index:
             if lots is None:
                 lots = self.settled[node] = {}
             if _put(lots, lot, settled.token, assignment.resource):
-                self.misplaced.note((node, lot))
+                self.misplaced.record((node, lot))
             _count(self.load, node, +assignment.weight)
             if lot[1].apart:
                 self.companions.count(lot[1].apart, node, +1)
@@ -269,7 +269,7 @@ class Index:
                 self._count_movable(node, lot, +1)
         elif assignment.phase is _WAITING:
             if _put(self.waiting, lot[1], assignment.ticket, assignment):
-                self.placeable.note(lot[1])
+                self.placeable.record(lot[1])
         elif assignment.phase is _RELEASING:
             _count(self.moving, _pool_of(lot), +1)
 
@@ -420,7 +420,7 @@ class AntiAffinity:
         if sum(nodes.values()) > 1:
             self.layouts.setdefault(frozenset(nodes.items()), set()).add(name)
         if nodes:
-            self._crowded.note(name)
+            self._crowded.record(name)
         else:
             del self.counts[name]
             self._crowded.drop(name)

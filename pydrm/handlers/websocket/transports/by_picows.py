@@ -54,7 +54,7 @@ _logger.disabled = True
 _silent = logging.LoggerAdapter(_logger, {})
 
 # Any status but 101.
-_REFUSAL = re.compile(r"HTTP/1\.[01] (?!101)([1-5][0-9][0-9])(?: |$)")
+_REJECTION = re.compile(r"HTTP/1\.[01] (?!101)([1-5][0-9][0-9])(?: |$)")
 
 # Matches a handshake that succeeded, or is about to, although picows rejected the response. picows requires exactly
 # "Connection: Upgrade", no informational responses such as 103, and at most 16 KiB of headers.
@@ -103,7 +103,7 @@ async def connect(hold: Hold, endpoint: Endpoint, tls: ssl.SSLContext | None) ->
             if len(_unreadable) >= _UNREADABLE_MAX:
                 _unreadable.clear()
             _unreadable.add(server)
-        raise _refused(error) from None
+        raise _rejection(error) from None
     except picows.WSError as error:
         raise InvalidHandshake(str(error)) from None
     if not isinstance(connection, _ClientConnection):
@@ -192,7 +192,7 @@ class _ClientConnection(ClientConnection):
                 return
         if size == _PING_BYTES and frame.msg_type == picows.WSMsgType.PONG:
             if self.pings is not None and frame.get_payload_as_bytes() == PING:
-                self.pings.note_pong()
+                self.pings.record_pong()
             return
         if (
             (pongs := self.text_pongs) is not None
@@ -200,7 +200,7 @@ class _ClientConnection(ClientConnection):
             and frame.msg_type == picows.WSMsgType.TEXT
             and frame.fin
             and not transport.underlying_transport.get_write_buffer_size()
-            and pongs.answer(frame.get_payload_as_bytes())
+            and pongs.respond(frame.get_payload_as_bytes())
         ):
             return
         _process_frame(self, transport, frame)
@@ -297,14 +297,14 @@ class _PicowsConnection:
             self.abort()
 
 
-def _refused(error: picows.WSHandshakeError) -> InvalidHandshake:
+def _rejection(error: picows.WSHandshakeError) -> InvalidHandshake:
     """Convert *error* into the equivalent `websockets` exception."""
     response = error.response
     if isinstance(error, picows.WSInvalidStatusError) and response is not None:
         return InvalidStatus(Response(int(response.status), response.status.phrase, Headers(response.headers.items())))
     # picows reads neither HTTP/1.0 nor a status that is not registered, such as 520.
     first, *lines = (error.raw_header or b"").decode("latin-1").split("\r\n")
-    status = _REFUSAL.match(first)
+    status = _REJECTION.match(first)
     if status is None:
         return InvalidHandshake(str(error))
     headers = [(name, value.strip()) for name, colon, value in (line.partition(":") for line in lines) if colon]

@@ -81,10 +81,10 @@ class _WebsocketsConnection(asyncio.Protocol):
         self._protocol = protocol
         self._endpoint = endpoint
         self._loop = asyncio.get_running_loop()
-        self._answer: ResponseParser | None = ResponseParser(protocol)  # until the handshake has succeeded
-        self._refusal: InvalidHandshake | None = None
+        self._response_parser: ResponseParser | None = ResponseParser(protocol)  # until the handshake has succeeded
+        self._rejection: InvalidHandshake | None = None
         self._pings: Pings | None = None
-        self._cut_off: asyncio.TimerHandle | None = None
+        self._close_timer: asyncio.TimerHandle | None = None
         self._waiters: list[asyncio.Future[None]] = []
         self._has_unsent = False
         self._is_lost = False
@@ -99,9 +99,9 @@ class _WebsocketsConnection(asyncio.Protocol):
         """Send *request* and wait until the server accepts the upgrade. Raises InvalidHandshake."""
         if not self.transport.is_closing():
             self.transport.write(request)
-        while self._answer is not None:
+        while self._response_parser is not None:
             if self._is_lost:
-                raise self._refusal or InvalidMessage(INVALID_RESPONSE)
+                raise self._rejection or InvalidMessage(INVALID_RESPONSE)
             await self._next_event()
 
     async def recv(self) -> str | bytes:
@@ -169,17 +169,17 @@ class _WebsocketsConnection(asyncio.Protocol):
         self._queue = ReceiveBuffer(self.transport, self._endpoint.options.queue)
 
     def data_received(self, data: bytes) -> None:
-        if self._answer is not None:
-            data = self._read_response(self._answer, data)
+        if self._response_parser is not None:
+            data = self._read_response(self._response_parser, data)
             if not data:
                 return
         self._protocol.receive_data(data)
         for frame in cast("list[Frame]", self._protocol.events_received()):
             if frame.opcode in _DATA:
-                if self.text_pongs is None or not self._answer_ping(self.text_pongs, frame):
+                if self.text_pongs is None or not self._reply_to_ping(self.text_pongs, frame):
                     self._queue.put(frame)
             elif frame.opcode is Opcode.PONG and frame.data == PING and self._pings is not None:
-                self._pings.note_pong()
+                self._pings.record_pong()
         self._flush()
         if self._queue.messages:
             self._wake()
@@ -196,8 +196,8 @@ class _WebsocketsConnection(asyncio.Protocol):
         if self._pings is not None:
             self._pings.stop()
             self._pings = None
-        if self._cut_off is not None:
-            self._cut_off.cancel()
+        if self._close_timer is not None:
+            self._close_timer.cancel()
         self._wake()
 
     def pause_writing(self) -> None:
@@ -212,21 +212,21 @@ class _WebsocketsConnection(asyncio.Protocol):
     def _read_response(self, reader: ResponseParser, data: bytes) -> bytes:
         """Feed *data* to the handshake, and return any bytes that follow a successful response."""
         try:
-            rest = reader.read(data) if self._refusal is None else None
-        except InvalidHandshake as refusal:
-            self._refusal = refusal
+            rest = reader.read(data) if self._rejection is None else None
+        except InvalidHandshake as rejection:
+            self._rejection = rejection
             self.abort()
             return b""
         if rest is None:
             return b""
-        self._answer = None
+        self._response_parser = None
         self._pings = pings_for(self, self._endpoint.options)
         self._wake()
         return rest
 
-    def _answer_ping(self, pongs: TextPongs, frame: Frame) -> bool:
+    def _reply_to_ping(self, pongs: TextPongs, frame: Frame) -> bool:
         is_candidate = len(frame.data) in pongs.sizes and frame.opcode is _TEXT and frame.fin
-        return is_candidate and not self._has_unsent and pongs.answer(bytes(frame.data))
+        return is_candidate and not self._has_unsent and pongs.respond(bytes(frame.data))
 
     def _send_pong(self, text: bytes) -> None:
         if self.is_open:
@@ -240,8 +240,8 @@ class _WebsocketsConnection(asyncio.Protocol):
             if data and not self.transport.is_closing():
                 self.written_bytes += len(data)
                 self.transport.write(data)
-        if self._protocol.state is not _OPEN and self._cut_off is None:
-            self._cut_off = self._loop.call_later(LEAVE_TIMEOUT_S, self.abort)
+        if self._protocol.state is not _OPEN and self._close_timer is None:
+            self._close_timer = self._loop.call_later(LEAVE_TIMEOUT_S, self.abort)
 
     async def _loss(self) -> ConnectionClosed:
         """Wait until the closing connection is closed, and return the exception with the close reason."""

@@ -72,7 +72,7 @@ class TextPongs:
         self._held: list[bytes] | None = []
         self.sizes = frozenset(map(len, self._replies))
 
-    def answer(self, text: bytes) -> bool:
+    def respond(self, text: bytes) -> bool:
         """Reply if the message *text* is a ping, and return whether it was handled."""
         pong = self._replies.get(text)
         if not pong:

@@ -65,7 +65,7 @@ class Pings:
         self._timeout_s = timeout_s
         self._rest()
 
-    def note_pong(self) -> None:
+    def record_pong(self) -> None:
         """Record that a pong with the payload `PING` arrived."""
         if self._parts_left:
             self._timer.cancel()

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pydrm.core.commands.handles import HandleRef, Release, Save, SaveCheckpoints
 from pydrm.core.commands.resources import RemoveResources
-from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.records.checkpoints import CHECKPOINT_BYTES_MAX
+from pydrm.core.state.responses import Done, Reason, Rejected
 from tests.core.build import add, cluster
 
 
@@ -36,8 +36,8 @@ def test_an_ended_incarnation_is_refused() -> None:
     old = c.claim("r")
     c.expire(old.node)
 
-    refused = c.save("r", b"late", claim=old)
-    assert isinstance(refused, Refused)
+    rejected = c.save("r", b"late", claim=old)
+    assert isinstance(rejected, Rejected)
     assert c.saved("r") is None
 
 
@@ -109,8 +109,8 @@ def test_oversized_checkpoint_rejects_the_whole_batch() -> None:
     """The proposer validates first; this check covers other senders."""
     c = cluster("a", resources=["r", "s"])
     saves = [Save(name, 0, c.token(name), bytes(size)) for name, size in (("r", 1), ("s", CHECKPOINT_BYTES_MAX + 1))]
-    refused = c.do(SaveCheckpoints("a", c.incarnation("a"), tuple(saves)))
+    rejected = c.do(SaveCheckpoints("a", c.incarnation("a"), tuple(saves)))
 
-    assert isinstance(refused, Refused)
-    assert refused.reason is Reason.INVALID
+    assert isinstance(rejected, Rejected)
+    assert rejected.reason is Reason.INVALID
     assert c.saved("r") is None

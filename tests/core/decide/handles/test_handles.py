@@ -7,10 +7,10 @@ from msgspec.structs import replace
 
 from pydrm.core.commands.handles import HandleRef, HandleReport, Release, Report
 from pydrm.core.machine import Outcome
-from pydrm.core.state.answers import Done, Reason
 from pydrm.core.state.changes import AssignmentChanged, Cause
 from pydrm.core.state.records.assignments import Assignment, Condition, Phase
-from tests.core.build import add, called, cluster, opening_at_b, refused, release
+from pydrm.core.state.responses import Done, Reason
+from tests.core.build import add, called, cluster, opening_at_b, rejected, release
 
 
 def report(node: str, incarnation: int, resource: str, token: int, condition: Condition, detail: str = "") -> Report:
@@ -28,7 +28,7 @@ def test_release_assigns_the_next_holder_in_the_same_step():
 
     outcome = machine.apply(release("a", 1, ("r2", token)))
 
-    assert outcome.answer == Done()
+    assert outcome.response == Done()
     assert (machine.phase("r2"), machine.holder("r2")) == (Phase.HELD, "b")
     assert machine.token("r2") > token
     assert [c.cause for c in outcome.changes if isinstance(c, AssignmentChanged)] == [Cause.RELEASED, Cause.PLACED]
@@ -125,8 +125,8 @@ def test_a_release_by_a_dead_incarnation_is_refused():
     machine.restart("b")
     before = machine.digest
 
-    assert refused(machine.apply(release("a", 1, ("r1", token)))) is Reason.EXPIRED
-    assert refused(machine.apply(release("b", 2, ("r2", machine.token("r2"))))) is Reason.SUPERSEDED
+    assert rejected(machine.apply(release("a", 1, ("r1", token)))) is Reason.EXPIRED
+    assert rejected(machine.apply(release("b", 2, ("r2", machine.token("r2"))))) is Reason.SUPERSEDED
     assert machine.digest == before
 
 
@@ -196,7 +196,7 @@ def test_a_report_by_a_dead_incarnation_is_refused():
     token = machine.token("r1")
     machine.expire("a")
 
-    assert refused(machine.apply(report("a", 1, "r1", token, Condition.OPEN))) is Reason.EXPIRED
+    assert rejected(machine.apply(report("a", 1, "r1", token, Condition.OPEN))) is Reason.EXPIRED
 
 
 def test_a_new_holder_starts_with_nothing_reported():

@@ -6,9 +6,9 @@ import pytest
 
 from pydrm.core.commands.handles import HandleRef, HandleReport, Release, Report
 from pydrm.core.commands.resources import Move, PauseResources, ResumeResources, SetCheckpoint
-from pydrm.core.state.answers import Done, Reason
 from pydrm.core.state.records.assignments import Condition, Phase
-from tests.core.build import Cluster, add, refused, remove, through_bytes
+from pydrm.core.state.responses import Done, Reason
+from tests.core.build import Cluster, add, rejected, remove, through_bytes
 from tests.core.timed_cluster import timed_cluster
 
 
@@ -82,10 +82,10 @@ def test_set_checkpoint_ends_a_quarantine_and_keeps_a_pause() -> None:
 def test_rejections_change_nothing() -> None:
     built, older = holding(), holding(protocol=2)
 
-    assert refused(older.apply(SetCheckpoint("r", b"set"))) is Reason.UNSUPPORTED
-    assert refused(built.apply(SetCheckpoint("r", b"x" * 4097))) is Reason.INVALID
+    assert rejected(older.apply(SetCheckpoint("r", b"set"))) is Reason.UNSUPPORTED
+    assert rejected(built.apply(SetCheckpoint("r", b"x" * 4097))) is Reason.INVALID
     built.do(remove("r"))
-    assert {refused(built.apply(SetCheckpoint(id, b"set"))) for id in ("r", "unknown")} == {Reason.NOT_FOUND}
+    assert {rejected(built.apply(SetCheckpoint(id, b"set"))) for id in ("r", "unknown")} == {Reason.NOT_FOUND}
     assert built.saved("r") == older.saved("r") == b"old"
 
 

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from pydrm.core.commands.handles import HandleRef, Release
 from pydrm.core.commands.resources import RemoveResources
 from pydrm.core.decide.draft import Draft
-from pydrm.core.state.answers import Done, Refused
+from pydrm.core.state.responses import Done, Rejected
 from tests.core.build import add, cluster
 
 
@@ -69,7 +69,7 @@ def test_ended_incarnation_cannot_raise_its_watermark() -> None:
     c.raise_watermark(node, 1000)
     c.expire(node)
 
-    assert isinstance(c.raise_watermark(node, 2000, incarnation), Refused)
+    assert isinstance(c.raise_watermark(node, 2000, incarnation), Rejected)
     assert c.watermark("r") == 1000
 
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from pydrm.core.commands.resources import Place
-from pydrm.core.state.answers import Done
 from pydrm.core.state.records.assignments import Phase
+from pydrm.core.state.responses import Done
 from tests.core.build import add, begun, cluster, numbered
 
 
@@ -36,9 +36,9 @@ def test_with_overlap_an_update_opens_the_new_definition_beside_the_old_one():
     machine = cluster("a", "b", resources=["r1", "r2"], url="ws://one", overlap=True)
     old = machine.claim("r1")
 
-    answer = machine.do(add("r1", url="ws://two", overlap=True))
+    response = machine.do(add("r1", url="ws://two", overlap=True))
 
-    assert answer == Done(updated=1)
+    assert response == Done(updated=1)
     assert (machine.phase("r1"), machine.claim("r1")) == (Phase.OPENING, old)
     new = machine.target("r1")
     assert (new.node, new.incarnation, new.revision) == ("a", 1, machine.record("r1").revision)

@@ -12,12 +12,12 @@ from pydrm.core.decide.placement import stop_plan as departure
 from pydrm.core.decide.placement.candidates import Candidates
 from pydrm.core.sections import Section
 from pydrm.core.snapshot import take
-from pydrm.core.state.answers import Done, Reason
 from pydrm.core.state.changes import Cause
 from pydrm.core.state.history import Happened
 from pydrm.core.state.records.assignments import Assignment
+from pydrm.core.state.responses import Done, Reason
 from pydrm.core.state.state import State
-from tests.core.build import add, numbered, refused, remove, through_bytes
+from tests.core.build import add, numbered, rejected, remove, through_bytes
 from tests.core.timed_cluster import TimedCluster, timed_cluster
 
 
@@ -163,15 +163,15 @@ def test_failing_resource_does_not_move_to_a_cordoned_node():
 def test_only_known_nodes_are_cordoned():
     built = timed_cluster()
 
-    assert refused(built.apply(Cordon("bb"))) is Reason.NOT_FOUND
-    assert refused(built.apply(Uncordon("bb"))) is Reason.NOT_FOUND
+    assert rejected(built.apply(Cordon("bb"))) is Reason.NOT_FOUND
+    assert rejected(built.apply(Uncordon("bb"))) is Reason.NOT_FOUND
     assert built.do(Uncordon("b")) == Done(unchanged=1)
 
 
 def test_cordons_require_protocol_2():
     old = timed_cluster(protocol=1)
 
-    assert refused(old.apply(Cordon("b"))) is Reason.UNSUPPORTED
+    assert rejected(old.apply(Cordon("b"))) is Reason.UNSUPPORTED
     assert Section.CORDONS not in take(old.state).head.counts
 
 

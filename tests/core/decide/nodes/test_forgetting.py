@@ -10,9 +10,9 @@ from pydrm.core.commands.settings import RaiseProtocol
 from pydrm.core.decide.nodes import LEFT_KEPT
 from pydrm.core.decide.placement.placement import STEP_ASSIGNMENTS_MAX
 from pydrm.core.decide.protocol import PROTOCOL
-from pydrm.core.state.answers import Done, Reason
 from pydrm.core.state.records.nodes import Role
-from tests.core.build import VOTERS, Cluster, add, cluster, join, numbered, refused
+from pydrm.core.state.responses import Done, Reason
+from tests.core.build import VOTERS, Cluster, add, cluster, join, numbered, rejected
 
 
 def with_workers(*names: str, protocol: int = PROTOCOL) -> Cluster:
@@ -34,7 +34,7 @@ def come(built: Cluster, name: str) -> None:
 
 
 def forget(built: Cluster, name: str) -> Reason | None:
-    return refused(built.apply(ForgetNode(name, built.incarnation(name))))
+    return rejected(built.apply(ForgetNode(name, built.incarnation(name))))
 
 
 def test_a_worker_that_left_is_forgotten_with_its_watermarks_and_can_come_back():
@@ -56,7 +56,7 @@ def test_a_forgotten_process_cannot_act_any_more():
     built.expire("w1")
     forget(built, "w1")
 
-    assert refused(built.apply(Resign("w1", incarnation))) is Reason.SUPERSEDED
+    assert rejected(built.apply(Resign("w1", incarnation))) is Reason.SUPERSEDED
 
 
 def test_live_voting_or_unknown_node_is_not_forgotten():
@@ -74,7 +74,7 @@ def test_a_node_that_has_come_back_meanwhile_is_not_forgotten():
     asked = ForgetNode("w1", built.incarnation("w1"))
     come(built, "w1")
 
-    assert refused(built.apply(asked)) is Reason.STALE
+    assert rejected(built.apply(asked)) is Reason.STALE
 
 
 def test_node_is_kept_until_all_its_resources_are_reassigned():

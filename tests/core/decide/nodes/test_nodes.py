@@ -9,12 +9,12 @@ from pydrm.core.commands.nodes import Drain, Expire, Resign
 from pydrm.core.commands.request import RequestId
 from pydrm.core.commands.settings import Form
 from pydrm.core.machine import Outcome
-from pydrm.core.state.answers import Done, Reason
 from pydrm.core.state.changes import LeaseEnded, NodeChanged, SessionEnded
 from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.records.nodes import Node, NodeState, Role
 from pydrm.core.state.records.settings import Settings
-from tests.core.build import LEASE_TTL_MS, VOTERS, Cluster, add, cluster, join, refused, renew
+from pydrm.core.state.responses import Done, Reason
+from tests.core.build import LEASE_TTL_MS, VOTERS, Cluster, add, cluster, join, rejected, renew
 
 FORM = Form("orders", VOTERS, LEASE_TTL_MS)
 
@@ -26,9 +26,9 @@ def test_a_cluster_is_formed_once_with_its_voters_and_settings():
     """Forming binds the voters to their replica ids and fixes the lease's time to live."""
     new = Cluster()
 
-    answer = new.do(FORM)
+    response = new.do(FORM)
 
-    assert answer == Done()
+    assert response == Done()
     assert new.state.settings == Settings("orders", VOTERS, LEASE_TTL_MS)
 
 
@@ -57,7 +57,7 @@ def test_a_formed_cluster_cannot_be_formed_differently(other: Form):
     formed = cluster("a")
     before = formed.digest
 
-    assert refused(formed.apply(other)) is Reason.ALREADY_FORMED
+    assert rejected(formed.apply(other)) is Reason.ALREADY_FORMED
     assert formed.digest == before
 
 
@@ -70,7 +70,7 @@ def test_a_cluster_without_voters_or_a_lease_is_not_formed(bad: Form):
     """A bad command is refused before anything is written."""
     new = Cluster()
 
-    assert refused(new.apply(bad)) is Reason.INVALID
+    assert rejected(new.apply(bad)) is Reason.INVALID
     assert new.state.settings is None
 
 
@@ -90,7 +90,7 @@ def test_a_join_assigns_the_next_incarnation_and_begins_a_lease_with_renewal_0()
 
 def test_join_is_rejected_before_the_cluster_is_formed():
     """There are no settings to agree on yet."""
-    assert refused(Cluster().apply(join("a"))) is Reason.NOT_FORMED
+    assert rejected(Cluster().apply(join("a"))) is Reason.NOT_FORMED
 
 
 def test_non_voting_node_joins_normally():
@@ -99,7 +99,7 @@ def test_non_voting_node_joins_normally():
 
     for role in Role:
         joined = replace(join(f"new-{role.value}"), role=role)
-        assert refused(machine.apply(joined)) is None
+        assert rejected(machine.apply(joined)) is None
 
     assert machine.state.nodes["new-worker"].role is Role.WORKER
 
@@ -108,8 +108,8 @@ def test_join_with_a_different_lease_ttl_is_rejected_with_both_values():
     """Both sides of a lease must use the same TTL."""
     outcome = cluster("a").apply(join("b", lease_ttl_ms=5000))
 
-    assert refused(outcome) is Reason.SETTINGS_DIFFER
-    assert outcome.answer.detail == "lease_ttl is 2.0 s in this cluster, not 5.0 s"
+    assert rejected(outcome) is Reason.SETTINGS_DIFFER
+    assert outcome.response.detail == "lease_ttl is 2.0 s in this cluster, not 5.0 s"
 
 
 def test_a_join_that_is_repeated_gets_the_same_incarnation():
@@ -130,7 +130,7 @@ def test_a_join_that_arrives_again_after_its_lease_ended_is_stale():
     machine.apply(join("b", nonce="n"))
     machine.expire("b")
 
-    assert refused(machine.apply(join("b", nonce="n", replaces=2))) is Reason.STALE
+    assert rejected(machine.apply(join("b", nonce="n", replaces=2))) is Reason.STALE
 
 
 @pytest.mark.parametrize("replaces", [0, 1, 3])
@@ -142,12 +142,12 @@ def test_join_based_on_an_outdated_incarnation_is_stale(replaces: int):
     machine = cluster("a", "b")
     machine.expire("b")
 
-    assert refused(machine.apply(join("b", replaces=replaces))) is Reason.STALE
+    assert rejected(machine.apply(join("b", replaces=replaces))) is Reason.STALE
 
 
 def test_the_first_join_of_a_name_replaces_nothing():
     """0 means that there was no incarnation before. Any other number is out of date."""
-    assert refused(cluster("a").apply(join("b", replaces=1))) is Reason.STALE
+    assert rejected(cluster("a").apply(join("b", replaces=1))) is Reason.STALE
 
 
 @pytest.mark.parametrize("directory", ["", "disk-elsewhere"])
@@ -157,7 +157,7 @@ def test_process_with_another_data_dir_waits_for_the_lease_to_end(directory: str
 
     outcome = machine.apply(join("a", nonce="new", replaces=1, directory=directory))
 
-    assert refused(outcome) is Reason.LEASE_RUNNING
+    assert rejected(outcome) is Reason.LEASE_RUNNING
     assert machine.held() == {"r1": "a", "r2": "b"}
 
 
@@ -166,7 +166,7 @@ def test_no_takeover_when_neither_process_has_a_data_dir():
     machine = cluster("a")
     machine.join("b")
 
-    assert refused(machine.apply(join("b", nonce="new", replaces=2, directory=""))) is Reason.LEASE_RUNNING
+    assert rejected(machine.apply(join("b", nonce="new", replaces=2, directory=""))) is Reason.LEASE_RUNNING
 
 
 def test_a_process_on_the_same_locked_directory_takes_over_at_once_under_new_tokens():
@@ -177,7 +177,7 @@ def test_a_process_on_the_same_locked_directory_takes_over_at_once_under_new_tok
 
     outcome = machine.restart("a")
 
-    assert outcome.answer == Done(number=3)
+    assert outcome.response == Done(number=3)
     assert machine.held() == {"r1": "a", "r2": "b", "r3": "a", "r4": "b"}
     assert {machine.claim(name).incarnation for name in former} == {3}
     assert all(machine.token(name) >= counter > token for name, token in former.items())
@@ -230,7 +230,7 @@ def test_a_renewal_with_an_older_count_or_the_same_is_stale_and_changes_nothing(
     machine.apply(renew("a", count=5))
     before = machine.digest
 
-    assert refused(machine.apply(renew("a", count=count))) is Reason.STALE
+    assert rejected(machine.apply(renew("a", count=count))) is Reason.STALE
     assert machine.digest == before
 
 
@@ -240,7 +240,7 @@ def test_a_renewal_under_an_old_incarnation_is_refused_and_changes_nothing():
     machine.restart("a")
     before = machine.digest
 
-    assert refused(machine.apply(renew("a", incarnation=1))) is Reason.SUPERSEDED
+    assert rejected(machine.apply(renew("a", incarnation=1))) is Reason.SUPERSEDED
     assert machine.digest == before
 
 
@@ -250,13 +250,13 @@ def test_an_expired_lease_cannot_be_renewed():
     machine.expire("a")
     before = machine.digest
 
-    assert refused(machine.apply(renew("a", count=9))) is Reason.EXPIRED
+    assert rejected(machine.apply(renew("a", count=9))) is Reason.EXPIRED
     assert machine.digest == before
 
 
 def test_a_node_that_never_joined_cannot_renew():
     """The rejection is the one that makes a process stop."""
-    assert refused(cluster("a").apply(renew("b", incarnation=0))) is Reason.SUPERSEDED
+    assert rejected(cluster("a").apply(renew("b", incarnation=0))) is Reason.SUPERSEDED
 
 
 def test_a_draining_node_still_renews_its_lease():
@@ -264,7 +264,7 @@ def test_a_draining_node_still_renews_its_lease():
     machine = cluster("a", "b", resources=["r1"])
     machine.drain("a")
 
-    assert machine.renew("a").answer == Done()
+    assert machine.renew("a").response == Done()
     assert machine.state.nodes["a"].state is NodeState.DRAINING
 
 
@@ -277,9 +277,9 @@ def test_expiry_ends_the_lease_and_reassigns_resources_in_one_step():
     machine.renew("a")
     counter = machine.state.next_number
 
-    answer = machine.do(Expire("a", 1, 1))
+    response = machine.do(Expire("a", 1, 1))
 
-    assert answer == Done()
+    assert response == Done()
     assert machine.state.nodes["a"].state is NodeState.LEFT
     assert machine.held() == {"r1": "b", "r2": "b", "r3": "c", "r4": "c", "r5": "b", "r6": "c"}
     assert min(machine.token("r1"), machine.token("r4")) >= counter
@@ -292,7 +292,7 @@ def test_expiry_of_an_outdated_renewal_is_stale(count: int):
     machine.apply(renew("a", count=2))
     before = machine.digest
 
-    assert refused(machine.apply(Expire("a", 1, count))) is Reason.STALE
+    assert rejected(machine.apply(Expire("a", 1, count))) is Reason.STALE
     assert machine.digest == before
 
 
@@ -302,7 +302,7 @@ def test_a_second_expiry_of_the_same_lease_is_refused():
     machine.expire("a")
     before = machine.digest
 
-    assert refused(machine.apply(Expire("a", 1, 0))) is Reason.EXPIRED
+    assert rejected(machine.apply(Expire("a", 1, 0))) is Reason.EXPIRED
     assert machine.digest == before
 
 
@@ -312,7 +312,7 @@ def test_an_expiry_of_a_former_incarnation_does_not_touch_its_successor():
     machine.restart("a")
     before = machine.digest
 
-    assert refused(machine.apply(Expire("a", 1, 0))) is Reason.SUPERSEDED
+    assert rejected(machine.apply(Expire("a", 1, 0))) is Reason.SUPERSEDED
     assert machine.digest == before
 
 
@@ -333,10 +333,10 @@ def test_draining_node_releases_everything_and_gets_no_new_resources():
     """It keeps each resource until it reports that it is closed."""
     machine = cluster("a", "b", resources=["r1", "r2", "r3", "r4"])
 
-    answer = machine.drain("a").answer
+    response = machine.drain("a").response
     machine.apply(add("r5", "r6", "r7"))
 
-    assert answer == Done()
+    assert response == Done()
     assert (machine.phase("r1"), machine.phase("r3")) == (Phase.RELEASING, Phase.RELEASING)
     assert {name: machine.holder(name) for name in ("r1", "r3", "r5", "r6", "r7")} == {
         "r1": "a",
@@ -363,9 +363,9 @@ def test_drain_requires_the_current_live_incarnation():
     machine.restart("a")
     machine.expire("b")
 
-    assert refused(machine.apply(Drain("a", 1))) is Reason.SUPERSEDED
-    assert refused(machine.apply(Drain("b", 2))) is Reason.EXPIRED
-    assert refused(machine.apply(Drain("c", 0))) is Reason.SUPERSEDED
+    assert rejected(machine.apply(Drain("a", 1))) is Reason.SUPERSEDED
+    assert rejected(machine.apply(Drain("b", 2))) is Reason.EXPIRED
+    assert rejected(machine.apply(Drain("c", 0))) is Reason.SUPERSEDED
 
 
 # --- Resign ----------------------------------------------------------------------------------------------------------
@@ -375,9 +375,9 @@ def test_a_node_that_resigns_ends_its_own_lease_at_once():
     """A graceful stop needs no expiry. Remaining resources are reassigned in the same step."""
     machine = cluster("a", "b", resources=["r1", "r2"])
 
-    answer = machine.resign("a").answer
+    response = machine.resign("a").response
 
-    assert answer == Done()
+    assert response == Done()
     assert machine.state.nodes["a"].state is NodeState.LEFT
     assert machine.held() == {"r1": "b", "r2": "b"}
 
@@ -388,7 +388,7 @@ def test_resigning_twice_is_refused_and_changes_nothing():
     machine.resign("a")
     before = machine.digest
 
-    assert refused(machine.resign("a")) is Reason.EXPIRED
+    assert rejected(machine.resign("a")) is Reason.EXPIRED
     assert machine.digest == before
 
 
@@ -397,7 +397,7 @@ def test_a_former_process_cannot_resign_its_successors_lease():
     machine = cluster("a", "b", resources=["r1"])
     machine.restart("a")
 
-    assert refused(machine.apply(Resign("a", 1))) is Reason.SUPERSEDED
+    assert rejected(machine.apply(Resign("a", 1))) is Reason.SUPERSEDED
 
 
 def test_a_resign_leaves_no_session_behind():
@@ -407,6 +407,6 @@ def test_a_resign_leaves_no_session_behind():
 
     outcome = machine.apply(Resign("a", 1), RequestId("a", 1, sequence=2, floor=1))
 
-    assert outcome.answer == Done()
+    assert outcome.response == Done()
     assert machine.state.sessions.clients() == []
-    assert len(machine.state.sessions.answers) == 0
+    assert len(machine.state.sessions.responses) == 0

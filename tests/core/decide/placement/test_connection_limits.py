@@ -13,8 +13,8 @@ from pydrm.core.commands.resources import AddResources
 from pydrm.core.decide.placement import rebalance
 from pydrm.core.decide.placement.rebalance_delay import avoided
 from pydrm.core.decide.placement.stop_plan import goes_on
-from pydrm.core.state.answers import Done
 from pydrm.core.state.records.resource import Resource
+from pydrm.core.state.responses import Done
 from pydrm.core.tables.queue import Queue
 from tests.core.build import add, numbered, through_bytes
 from tests.core.timed_cluster import TimedCluster, timed_cluster

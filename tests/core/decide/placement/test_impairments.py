@@ -6,8 +6,8 @@ from pydrm.core.commands.handles import Failure, GiveUp
 from pydrm.core.commands.nodes import Assess, ForgetNode
 from pydrm.core.commands.resources import EndQuarantine
 from pydrm.core.decide.suspension import ROUND_S
-from pydrm.core.state.answers import Done, Reason
-from tests.core.build import add, begun, refused, through_bytes
+from pydrm.core.state.responses import Done, Reason
+from tests.core.build import add, begun, rejected, through_bytes
 from tests.core.timed_cluster import TimedCluster, timed_cluster
 
 
@@ -55,7 +55,7 @@ def test_impairment_is_ignored_under_protocol_2() -> None:
 
     assert begun(built) != []
     assert built.state.impairments == {}
-    assert refused(built.apply(assess(built, "b", "no route"))) is Reason.UNSUPPORTED
+    assert rejected(built.apply(assess(built, "b", "no route"))) is Reason.UNSUPPORTED
 
 
 def test_an_impaired_node_gets_resources_only_if_no_other_node_is_left() -> None:
@@ -127,4 +127,4 @@ def test_trial_is_rejected_if_the_node_cannot_hold_the_resource() -> None:
     built = with_b_impaired()
     built.drain("b")
 
-    assert refused(built.apply(assess(built, "b", "no route", trial="r0000"))) is Reason.INVALID
+    assert rejected(built.apply(assess(built, "b", "no route", trial="r0000"))) is Reason.INVALID

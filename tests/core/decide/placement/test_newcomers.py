@@ -158,7 +158,7 @@ def test_admission_fast_path_matches_normal_placement(step_max: int, monkeypatch
         log = RandomLog(seed, newest=newest)
         twin = State()
         for request, outcome in log.go_on(1000):
-            assert apply_in_two_steps(twin, request).answer == outcome.answer
+            assert apply_in_two_steps(twin, request).response == outcome.response
             assert twin.assignments.digest == log.state.assignments.digest, f"seed {seed}"
             assert newest or twin.digest == log.state.digest, f"seed {seed}"
             assert twin.index.load == log.state.index.load, f"seed {seed}"

@@ -12,11 +12,11 @@ from pydrm.core.commands.nodes import Even, Trust
 from pydrm.core.decide.placement.candidates import Candidates
 from pydrm.core.decide.placement.rebalance_delay import avoided, waits
 from pydrm.core.decide.protocol import PROTOCOL
-from pydrm.core.state.answers import Done, Reason
 from pydrm.core.state.records.nodes import Node
 from pydrm.core.state.records.rebalancing import Unstable
+from pydrm.core.state.responses import Done, Reason
 from pydrm.core.state.state import State
-from tests.core.build import VOTERS, add, numbered, refused
+from tests.core.build import VOTERS, add, numbered, rejected
 from tests.core.timed_cluster import timed_cluster
 
 MINUTE_MS = 60_000
@@ -69,7 +69,7 @@ def test_rebalance_is_stale_if_a_node_has_joined_since():
     asked = Even(built.state.next_incarnation - 1)
     built.restart("c")
 
-    assert refused(built.apply(asked)) is Reason.STALE
+    assert rejected(built.apply(asked)) is Reason.STALE
     assert built.counts() == [5, 4, 0]
 
 
@@ -202,7 +202,7 @@ def test_trust_command_is_stale_if_the_node_crashed_again():
     asked = Trust("c", built.state.rebalance_state.unstable[0].number)
     built.start("c")
 
-    assert refused(built.apply(asked)) is Reason.STALE
+    assert rejected(built.apply(asked)) is Reason.STALE
     assert avoided(built.state) == ("c",)
 
 

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from pydrm.core.commands.nodes import Describe
 from pydrm.core.commands.resources import AddConfigured, RemoveConfigured
 from pydrm.core.commands.settings import Form, RaiseProtocol
-from pydrm.core.state.answers import Done, Reason, Refused
+from pydrm.core.state.responses import Done, Reason, Rejected
 from tests.core.build import LEASE_TTL_MS, VOTERS, Cluster, add, define, join, remove
 
 
@@ -26,15 +26,15 @@ def running(*configs: str, protocol: int = 3) -> Cluster:
 def test_a_configuration_applies_once_and_can_be_repeated() -> None:
     machine = running("new", "new", "")
 
-    answers = [machine.do(AddConfigured("new", (define("r1"),))) for _ in range(2)]
+    responses = [machine.do(AddConfigured("new", (define("r1"),))) for _ in range(2)]
 
-    assert answers == [Done(created=1), Done(unchanged=1)]
+    assert responses == [Done(created=1), Done(unchanged=1)]
 
 
 def test_rejected_until_all_nodes_report_the_same_configuration() -> None:
     for machine in (running("new", "new", "old"), running("new", "new")):
         for command in (AddConfigured("new", (define("r1"),)), RemoveConfigured("new", ("r1",))):
-            assert machine.do(command) == Refused(Reason.STALE, "c has another configuration")
+            assert machine.do(command) == Rejected(Reason.STALE, "c has another configuration")
 
 
 def test_a_resource_that_the_app_has_added_meanwhile_is_not_removed() -> None:
@@ -52,13 +52,13 @@ def test_no_digest_is_stored_before_protocol_3() -> None:
 @pytest.mark.parametrize(
     ("protocol", "configs", "answer"),
     [
-        (4, ("new", "old", "old"), Refused(Reason.STALE, "b has another configuration")),
+        (4, ("new", "old", "old"), Rejected(Reason.STALE, "b has another configuration")),
         (4, ("new", "new", "old"), Done(removed=1)),
         (3, ("new", "old", "old"), Done(removed=1)),
     ],
 )
 def test_voters_without_a_lease_count_unless_they_are_a_minority(
-    protocol: int, configs: tuple[str, ...], answer: Done | Refused
+    protocol: int, configs: tuple[str, ...], answer: Done | Rejected
 ) -> None:
     machine = running(*configs, protocol=protocol)
     machine.do(add("r1", if_absent=True))

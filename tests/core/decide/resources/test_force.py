@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 from pydrm.core.commands.resources import ForceRelease
-from pydrm.core.state.answers import Done, Reason
 from pydrm.core.state.changes import Audited
 from pydrm.core.state.records.assignments import Assignment, Phase
 from pydrm.core.state.records.audit import AuditEntry
+from pydrm.core.state.responses import Done, Reason
 from pydrm.core.state.state import AUDIT_ENTRIES_MAX
-from tests.core.build import add, changed_by, cluster, opening_at_b, refused, release, remove
+from tests.core.build import add, changed_by, cluster, opening_at_b, rejected, release, remove
 
 
 def test_force_revokes_the_holder_immediately_and_is_audited():
@@ -21,7 +21,7 @@ def test_force_revokes_the_holder_immediately_and_is_audited():
     outcome = machine.force("r1", "it is stuck")
 
     entry = AuditEntry(1, "r1", 0, "a", claim.token, "it is stuck")
-    assert outcome.answer == Done()
+    assert outcome.response == Done()
     assert Audited(entry) in outcome.changes
     assert dict(machine.state.audit) == {1: entry}
     assert machine.holder("r1") == "b"
@@ -36,7 +36,7 @@ def test_force_with_another_token_is_stale():
     machine.force("r1")
     before = machine.digest
 
-    assert refused(machine.apply(ForceRelease("r1", 0, token, "again"))) is Reason.STALE
+    assert rejected(machine.apply(ForceRelease("r1", 0, token, "again"))) is Reason.STALE
     assert machine.digest == before
 
 
@@ -45,9 +45,9 @@ def test_force_on_a_resource_that_is_missing_or_not_held_is_refused():
     machine = cluster()
     machine.apply(add("r1"))
 
-    assert refused(machine.apply(ForceRelease("nothing", 0, 1, "why"))) is Reason.NOT_FOUND
-    assert refused(machine.apply(ForceRelease("r1", 1, 1, "why"))) is Reason.NOT_FOUND
-    assert refused(machine.apply(ForceRelease("r1", 0, 0, "why"))) is Reason.STALE
+    assert rejected(machine.apply(ForceRelease("nothing", 0, 1, "why"))) is Reason.NOT_FOUND
+    assert rejected(machine.apply(ForceRelease("r1", 1, 1, "why"))) is Reason.NOT_FOUND
+    assert rejected(machine.apply(ForceRelease("r1", 0, 0, "why"))) is Reason.STALE
 
 
 def test_forced_node_is_excluded_until_it_reports_the_handle_closed():
@@ -147,9 +147,9 @@ def test_force_completes_a_pending_removal():
     machine = cluster("a", resources=["r1"])
     machine.apply(remove("r1"))
 
-    answer = machine.force("r1").answer
+    response = machine.force("r1").response
 
-    assert answer == Done()
+    assert response == Done()
     assert "r1" not in machine.state.records
     assert len(machine.state.audit) == 1
 

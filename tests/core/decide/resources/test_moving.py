@@ -6,11 +6,11 @@ import pytest
 
 from pydrm.core.commands.nodes import Cordon
 from pydrm.core.commands.resources import Move, PauseResources
-from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import Cause
 from pydrm.core.state.history import Happened
 from pydrm.core.state.indexes.assignments import is_movable
 from pydrm.core.state.records.assignments import Phase
+from pydrm.core.state.responses import Done, Reason, Rejected
 from tests.core.build import add, through_bytes
 from tests.core.timed_cluster import TimedCluster, timed_cluster
 
@@ -24,9 +24,9 @@ def moved(resource: str = "r0000", node: str = "b", *, resources: int = 9) -> Ti
 
 
 def why_not(built: TimedCluster, resource: str, node: str) -> tuple[Reason, str]:
-    answer = built.do(Move(resource, node))
-    assert isinstance(answer, Refused)
-    return answer.reason, answer.detail
+    response = built.do(Move(resource, node))
+    assert isinstance(response, Rejected)
+    return response.reason, response.detail
 
 
 def test_holder_keeps_the_resource_until_the_target_is_ready():

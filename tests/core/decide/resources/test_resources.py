@@ -7,10 +7,10 @@ from msgspec.structs import replace
 
 from pydrm.core.commands.resources import AddResources, RemoveResources
 from pydrm.core.machine import Outcome
-from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.records.assignments import Assignment, Holder, Phase
 from pydrm.core.state.records.definitions import Record
-from tests.core.build import Cluster, add, changed_by, cluster, define, refused, remove
+from pydrm.core.state.responses import Done, Reason, Rejected
+from tests.core.build import Cluster, add, changed_by, cluster, define, rejected, remove
 
 # --- adding ----------------------------------------------------------------------------------------------------------
 
@@ -19,10 +19,10 @@ def test_an_added_resource_has_a_holder_in_the_same_step():
     """One log entry defines the resource, places it and gives it a token."""
     machine = cluster("a")
 
-    answer = machine.do(add("r1", url="ws://one"))
+    response = machine.do(add("r1", url="ws://one"))
 
     record = machine.record("r1")
-    assert answer == Done(created=1)
+    assert response == Done(created=1)
     assert record == Record(define("r1", "ws://one"), record.revision)
     assert machine.assignment("r1") == Assignment(
         "r1", 0, Phase.HELD, holder=Holder("a", 1, machine.token("r1"), record.revision)
@@ -71,7 +71,7 @@ def test_a_resource_named_twice_in_one_command_is_refused_and_none_is_added(if_a
 
     outcome = machine.apply(AddResources(twice, if_absent))
 
-    assert outcome == Outcome(Refused(Reason.INVALID, "named twice in one command: r2"), ())
+    assert outcome == Outcome(Rejected(Reason.INVALID, "named twice in one command: r2"), ())
     assert machine.digest == before
 
 
@@ -83,7 +83,7 @@ def test_invalid_weight_rejects_the_whole_batch(weight: int):
 
     outcome = machine.apply(AddResources((define("r1"), define("r2", weight=weight))))
 
-    assert refused(outcome) is Reason.INVALID
+    assert rejected(outcome) is Reason.INVALID
     assert machine.digest == before
 
 
@@ -94,7 +94,7 @@ def test_malformed_command_is_rejected_and_changes_nothing():
 
     outcome = machine.apply(RemoveResources(ids=None))  # type: ignore[arg-type]
 
-    assert refused(outcome) is Reason.BUG
+    assert rejected(outcome) is Reason.BUG
     assert machine.digest == before
 
 
@@ -102,7 +102,7 @@ def test_a_command_of_an_unknown_class_is_refused():
     """The codec cannot produce one, but `apply` still handles it."""
     outcome = cluster("a").apply("add everything")  # type: ignore[arg-type]
 
-    assert outcome == Outcome(Refused(Reason.INVALID, "unknown command str"), ())
+    assert outcome == Outcome(Rejected(Reason.INVALID, "unknown command str"), ())
 
 
 def test_if_absent_keeps_an_existing_definition():
@@ -132,9 +132,9 @@ def test_update_reopens_the_resource_on_the_same_node():
     machine = cluster("a", "b", resources=["r1", "r2"], url="ws://one")
     former = machine.claim("r2")
 
-    answer = machine.do(add("r2", url="ws://two"))
+    response = machine.do(add("r2", url="ws://two"))
 
-    assert answer == Done(updated=1)
+    assert response == Done(updated=1)
     assert machine.assignment("r2") == Assignment("r2", 0, Phase.RELEASING, holder=former)
     machine.release("r2")
     record = machine.record("r2")
@@ -149,9 +149,9 @@ def test_a_second_update_while_the_first_is_being_released_needs_no_second_relea
     machine.apply(add("r1", url="ws://two"))
     revision = machine.record("r1").revision
 
-    answer = machine.do(add("r1", url="ws://three"))
+    response = machine.do(add("r1", url="ws://three"))
 
-    assert answer == Done(updated=1)
+    assert response == Done(updated=1)
     assert machine.record("r1").revision > revision
     machine.release("r1")
     assert machine.phase("r1") is Phase.HELD
@@ -230,9 +230,9 @@ def test_a_removed_resource_stays_until_its_holder_reports_that_it_is_closed():
     machine = cluster("a", resources=["r1", "r2"])
     holder = machine.claim("r1")
 
-    answer = machine.do(remove("r1"))
+    response = machine.do(remove("r1"))
 
-    assert answer == Done(removed=1)
+    assert response == Done(removed=1)
     assert machine.assignment("r1") == Assignment("r1", 0, Phase.REMOVING, holder=holder)
     machine.release("r1")
     assert dict(machine.state.records).keys() == {"r2"}
@@ -307,9 +307,9 @@ def test_an_add_during_the_removal_becomes_the_next_definition():
     machine = removing()
     former = machine.claim("r1")
 
-    answer = machine.do(add("r1", url="ws://two", weight=2))
+    response = machine.do(add("r1", url="ws://two", weight=2))
 
-    assert answer == Done(created=1)
+    assert response == Done(created=1)
     assert machine.assignment("r1") == Assignment("r1", 0, Phase.REMOVING, holder=former)
     assert machine.record("r1").following == define("r1", "ws://two", weight=2)
     machine.release("r1")

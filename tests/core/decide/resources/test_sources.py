@@ -10,9 +10,9 @@ from pydrm.core.commands.resources import AddResources, Place, RemoveResources
 from pydrm.core.decide.placement import placement
 from pydrm.core.decide.placement.placement import unfinished
 from pydrm.core.invariants import check
-from pydrm.core.state.answers import Answer, Done, Reason, Refused
 from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.records.definitions import Definition
+from pydrm.core.state.responses import CommandResponse, Done, Reason, Rejected
 from tests.core.build import Cluster, add, cluster, define, numbered, remove, through_bytes
 from tests.core.random_log import STEP_MAX, RandomLog
 
@@ -29,7 +29,7 @@ def handle(machine: Cluster, source: str = "feed") -> HandleRef:
     return HandleRef(source, 0, machine.token(source))
 
 
-def bring(machine: Cluster, *ids: str, source: str = "feed", url: str = "", weight: int = 1) -> Answer:
+def bring(machine: Cluster, *ids: str, source: str = "feed", url: str = "", weight: int = 1) -> CommandResponse:
     definitions = tuple(define(id, url, weight=weight) for id in ids)
     return machine.do(AddResources(definitions, source=handle(machine, source)))
 
@@ -72,7 +72,7 @@ def test_source_write_with_a_stale_token_is_rejected():
     added = machine.do(AddResources((define("r2"),), source=old))
     removed = machine.do(RemoveResources(("r1",), old))
 
-    stale = Refused(Reason.STALE, f"feed is not held under token {old.token}")
+    stale = Rejected(Reason.STALE, f"feed is not held under token {old.token}")
     assert (added, removed) == (stale, stale)
     assert machine.state.ownership.owned_by("feed") == ["r1"]
 
@@ -84,7 +84,7 @@ def test_source_write_from_a_dead_holder_is_rejected():
 
     machine.expire("a")
 
-    assert machine.do(AddResources((define("r1"),), source=old)) == Refused(
+    assert machine.do(AddResources((define("r1"),), source=old)) == Rejected(
         Reason.STALE, f"feed is not held under token {old.token}"
     )
 
@@ -94,7 +94,7 @@ def test_a_source_that_is_being_removed_writes_nothing_more():
     machine = with_feed()
     machine.do(remove("feed"))
 
-    assert isinstance(bring(machine, "r1"), Refused)
+    assert isinstance(bring(machine, "r1"), Rejected)
 
 
 def test_only_a_source_can_own_resources():
@@ -102,7 +102,7 @@ def test_only_a_source_can_own_resources():
     machine = cluster("a", resources=["r1", "r2"])
     token = HandleRef("r1", 0, machine.token("r1"))
 
-    assert machine.do(RemoveResources(("r2",), token)) == Refused(Reason.INVALID, "r1 is no source")
+    assert machine.do(RemoveResources(("r2",), token)) == Rejected(Reason.INVALID, "r1 is no source")
 
 
 def test_app_resources_are_skipped_and_reported():
@@ -188,7 +188,7 @@ def test_an_entry_that_did_not_change_is_not_touched():
     bring(machine, "r1")
     outcome = machine.apply(AddResources((define("r1"),), source=handle(machine)))
 
-    assert outcome.answer == Done(unchanged=1)
+    assert outcome.response == Done(unchanged=1)
     assert outcome.changes == ()
 
 
@@ -347,10 +347,10 @@ def test_random_logs_cover_all_source_cases(monkeypatch: pytest.MonkeyPatch):
         # Under the newest protocol a few logs reach them; under the first it takes dozens.
         log = RandomLog(seed, newest=True)
         for request, outcome in log.go_on(600):
-            command, answer = request.command, outcome.answer
+            command, response = request.command, outcome.response
             if isinstance(command, AddResources | RemoveResources) and command.source is not None:
-                seen.add(answer.reason if isinstance(answer, Refused) else "written")
-                seen.add("foreign" if isinstance(answer, Done) and answer.foreign else "")
+                seen.add(response.reason if isinstance(response, Rejected) else "written")
+                seen.add("foreign" if isinstance(response, Done) and response.foreign else "")
             seen.add("stopped half way" if log.state.ownership.gone else "")
         if seen >= corners:
             return

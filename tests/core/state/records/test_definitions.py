@@ -8,9 +8,9 @@ import msgspec
 import pytest
 from msgspec import Struct, defstruct
 
-from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.client_sessions import Floor, Remembered
 from pydrm.core.state.records.definitions import Definition
+from pydrm.core.state.responses import Done, Reason, Rejected
 from tests.core.build import opening_at_b
 
 
@@ -31,11 +31,11 @@ def one_of_each() -> list[Struct]:
         state.audit[1],
         Floor(("a", 1), 7),
         Remembered(("a", 1), 8, Done(missing=("r1",))),
-        Remembered(("a", 1), 9, Refused(Reason.STALE, "why")),
+        Remembered(("a", 1), 9, Rejected(Reason.STALE, "why")),
         Done(number=3),
         Done(foreign=("r1",)),
         Definition("r1", "websocket", b"", source="feed"),
-        Refused(Reason.BUG),
+        Rejected(Reason.BUG),
     ]
 
 

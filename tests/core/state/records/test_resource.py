@@ -271,7 +271,7 @@ def test_id_can_be_any_visible_single_line_string(id: str) -> None:
 
 @pytest.mark.parametrize("hidden", ["\n", "\x1b", "\u200b", "\u202e", "\ufeff", "\u2028"])
 def test_id_with_invisible_characters_is_rejected(hidden: str) -> None:
-    with pytest.raises(InvalidResource, match="must be visible text on one line") as refused:
+    with pytest.raises(InvalidResource, match="must be visible text on one line") as rejected:
         Resource(f"btc{hidden}", kind="feed")
 
-    assert repr(hidden) in str(refused.value)
+    assert repr(hidden) in str(rejected.value)

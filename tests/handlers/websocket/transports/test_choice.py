@@ -86,7 +86,7 @@ def test_fence_closes_a_tls_connection(tmp_path: Path) -> None:
             await held.until_open()
 
             held.lease.deadline = 0.0
-            held.fence.cut(held.hold.token)
+            held.fence.force_close(held.hold.token)
             await until(lambda: server.gone == 1)
 
             await asyncio.wait({held.task})

@@ -74,11 +74,11 @@ def granted() -> tuple[ClientProtocol, bytes]:
 
 def test_response_can_be_split_anywhere_and_include_the_first_frames():
     protocol, grant = granted()
-    answer, frames = HINTS + grant, b"\x81\x04\r\n\r\n"
+    response, frames = HINTS + grant, b"\x81\x04\r\n\r\n"
 
-    for cut in range(1, len(answer)):
+    for cut in range(1, len(response)):
         reader = ResponseParser(protocol)
-        assert (reader.read(answer[:cut]), reader.read(answer[cut:] + frames)) == (None, frames)
+        assert (reader.read(response[:cut]), reader.read(response[cut:] + frames)) == (None, frames)
 
 
 @pytest.mark.parametrize(

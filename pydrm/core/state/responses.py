@@ -1,5 +1,5 @@
 """
-The result of a command: it took effect (`Done`) or was rejected (`Refused`).
+The result of a command: it took effect (`Done`) or was rejected (`Rejected`).
 
 Results are cached for as long as a client may retry its request, so they are part of the state and its digest. Even the
 text of a rejection must therefore not change while two versions may run together; see `decide.protocol`, rule 4.
@@ -59,7 +59,7 @@ class Done(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, tag="done"
         return (*parts, self.foreign) if self.foreign else parts
 
 
-class Refused(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, tag="refused"):
+class Rejected(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, tag="refused"):
     """The command was rejected and changed nothing."""
 
     reason: Reason
@@ -69,4 +69,4 @@ class Refused(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, tag="re
         return ("refused", self.reason.value, self.detail)
 
 
-Answer = Done | Refused
+CommandResponse = Done | Rejected
