@@ -78,26 +78,26 @@ def _one_by_one(counter: Counter, count: int, seconds: float) -> list[float]:
 
 def _flood(counter: Counter, window: int, seconds: float) -> float:
     began_s = time.monotonic()
-    under_way = threading.Semaphore(window)
+    in_progress = threading.Semaphore(window)
     sent = 0
     while time.monotonic() - began_s < seconds:
-        under_way.acquire()
-        counter.command(SMALL, callback=lambda result, error: _applied(error, under_way.release))
+        in_progress.acquire()
+        counter.command(SMALL, callback=lambda result, error: _applied(error, in_progress.release))
         sent += 1
     for _ in range(window):
-        under_way.acquire()
+        in_progress.acquire()
     return sent / (time.monotonic() - began_s)
 
 
 def _batches(counter: Counter, count: int, window: int) -> float:
     began_s = time.monotonic()
-    under_way = threading.Semaphore(window)
+    in_progress = threading.Semaphore(window)
     for start in range(0, count, RESOURCES_PER_COMMAND):
         things = [b"%032d" % number for number in range(start, min(start + RESOURCES_PER_COMMAND, count))]
-        under_way.acquire()
-        counter.commands(things, callback=lambda result, error: _applied(error, under_way.release))
+        in_progress.acquire()
+        counter.commands(things, callback=lambda result, error: _applied(error, in_progress.release))
     for _ in range(window):
-        under_way.acquire()
+        in_progress.acquire()
     return count / (time.monotonic() - began_s)
 
 

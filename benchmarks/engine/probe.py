@@ -51,19 +51,19 @@ class Probe(SystemHost):
     def _begin(self) -> None:
         self._stall_s = self._collection_s = 0.0
         self._due_s = time.monotonic()
-        self._look()
+        self._check()
 
     async def _end(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
             self._stall_s = max(self._stall_s, time.monotonic() - self._due_s)
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         assert self._loop is not None
         now_s = time.monotonic()
         self._stall_s = max(self._stall_s, now_s - self._due_s)
         self._due_s = now_s + PERIOD_S
-        self._timer = self._loop.call_later(PERIOD_S, self._look)
+        self._timer = self._loop.call_later(PERIOD_S, self._check)
 
     def _collects(self, phase: str, info: Mapping[str, int]) -> None:
         now_s = time.monotonic()

@@ -23,7 +23,7 @@ __all__ = ["Holder"]
 
 # The options of pydrm.
 CLOSE_TIMEOUT_S = 0.25
-LOOK_AGAIN_S = 0.5
+RECHECK_S = 0.5
 RECONNECT_S = 0.1
 
 
@@ -63,7 +63,7 @@ class Holder:
                 mine = frozenset(name for name in self._resources if self._owner(name, nodes) == self._node)
             await self._share(mine)
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._registry.changed.wait(), LOOK_AGAIN_S)
+                await asyncio.wait_for(self._registry.changed.wait(), RECHECK_S)
             self._registry.changed.clear()
         await self._registry.part()
         await self._share(frozenset())

@@ -121,15 +121,15 @@ class PostgresLocks:
             self._joined[name].clear()
             if await _is_up(waiter, name):
                 self.nodes |= {name}
-                self._try_again()
+                self._retry()
                 await waiter.execute(f"SELECT pg_advisory_xact_lock_shared({NODE})", [name])
                 for delay_s in RETRIES_S:
-                    asyncio.get_running_loop().call_later(delay_s, self._try_again)
+                    asyncio.get_running_loop().call_later(delay_s, self._retry)
             self.nodes -= {name}
-            self._try_again()
+            self._retry()
             await self._joined[name].wait()
 
-    def _try_again(self) -> None:
+    def _retry(self) -> None:
         self._tried.clear()
         self.changed.set()
 

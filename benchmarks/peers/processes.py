@@ -35,13 +35,13 @@ class Process:
 
     @property
     def running(self) -> bool:
-        self._look(os.WNOHANG)
+        self._check(os.WNOHANG)
         return self._ended_with_s is None
 
     @property
     def cpu_s(self) -> float:
         """Return the CPU time of all its threads and children so far."""
-        self._look(os.WNOHANG)
+        self._check(os.WNOHANG)
         if self._ended_with_s is not None:
             return self._ended_with_s
         pid = self._pid
@@ -71,9 +71,9 @@ class Process:
         """Send *number* if it still runs, and return when it has ended."""
         if self.running:
             self.send(number)
-            self._look(0)
+            self._check(0)
 
-    def _look(self, options: int) -> None:
+    def _check(self, options: int) -> None:
         if self._ended_with_s is None:
             pid, status, usage = os.wait4(self._pid, options)
             if pid:

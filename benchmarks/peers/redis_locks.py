@@ -21,7 +21,7 @@ __all__ = ["RedisLocks"]
 CHANNEL = "peers"
 # Redis does nothing else while a script runs.
 LOCKS = 500
-LOOK_S = 0.1
+CHECK_INTERVAL_S = 0.1
 
 CLAIM = """
 local claimed = {}
@@ -76,8 +76,8 @@ class RedisLocks:
         await news.subscribe(CHANNEL)
         await self._renew()
         await self._client.publish(CHANNEL, "")
-        await self._look()
-        self._tasks = [spawn(task) for task in (self._keep(), self._watch(), self._hear(news))]
+        await self._check()
+        self._tasks = [spawn(task) for task in (self._keep(), self._watch(), self._listen(news))]
 
     async def rejoin(self) -> None:
         while True:
@@ -85,7 +85,7 @@ class RedisLocks:
                 await self.give_back(list(self._mine))
                 await self._renew()
                 return
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(CHECK_INTERVAL_S)
 
     async def claim(self, resources: Collection[str]) -> list[str]:
         claimed: list[str] = []
@@ -133,26 +133,26 @@ class RedisLocks:
 
     async def _watch(self) -> None:
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(CHECK_INTERVAL_S)
             with contextlib.suppress(RedisError, OSError):
-                await self._look()
+                await self._check()
 
-    async def _look(self) -> None:
+    async def _check(self) -> None:
         there = await self._client.mget([f"node:{name}" for name in self._names])
         nodes = frozenset(name for name, value in zip(self._names, there, strict=True) if value is not None)
         if nodes != self.nodes:
             # The locks of a dead node expire about now; later if it died in the middle of a renewal.
             for delay_s in (self._ttl_s / RENEWALS_PER_TTL, self._ttl_s) if self.nodes - nodes else ():
-                asyncio.get_running_loop().call_later(delay_s, self._try_again)
+                asyncio.get_running_loop().call_later(delay_s, self._retry)
             self.nodes = nodes
-            self._try_again()
+            self._retry()
 
-    def _try_again(self) -> None:
+    def _retry(self) -> None:
         self._others.clear()
         self.changed.set()
 
-    async def _hear(self, news: object) -> None:
+    async def _listen(self, news: object) -> None:
         async for message in news.listen():  # type: ignore[attr-defined]
             if message["type"] == "message":
                 self._others.difference_update(message["data"].split())
-                await self._look() if not message["data"] else self.changed.set()
+                await self._check() if not message["data"] else self.changed.set()

@@ -132,15 +132,15 @@ async def _measure(which: str, url: str, count: int) -> None:
     await loop.run_in_executor(None, sys.stdin.readline)
     cpu_s = time.process_time()
     await asyncio.sleep(2)  # reports and the like
-    _say(began=Begin.at, open={**measure(), "cpu_s": cpu_s})
+    _print_step(began=Begin.at, open={**measure(), "cpu_s": cpu_s})
     while line := await loop.run_in_executor(None, sys.stdin.readline):
         cpu_s = time.process_time()
         await meter.take(int(line))
-        _say(cpu_s=time.process_time() - cpu_s)
+        _print_step(cpu_s=time.process_time() - cpu_s)
     await close()
 
 
-def _say(**values: Any) -> None:
+def _print_step(**values: Any) -> None:
     print(json.dumps(values), flush=True)
 
 

@@ -77,7 +77,7 @@ def _without_failures(value: Any) -> Any:
 
 
 def _text(row: Mapping[str, Any], name: str) -> str:
-    if name != "here" and _is_harmless(row):
+    if name != "here" and _has_trusted_texts(row):
         return str(row[name])
     if name == "text" and "happened" in row:
         return f"{row['happened']}{f' on {node}' if (node := row['node']) else ''}: {_summary(row[name])}"
@@ -90,7 +90,7 @@ def _summary(failure: str) -> str:
     return f"{', '.join(dict.fromkeys(_PHRASE.findall(failure)))} {_HIDDEN}".lstrip()
 
 
-def _is_harmless(row: Mapping[str, Any]) -> bool:
+def _has_trusted_texts(row: Mapping[str, Any]) -> bool:
     """Return whether the fields of *row* show that only pydrm or an operator wrote its texts."""
     match row:
         case {"state": "paused", "detail": str(reason)} | {"happened": "parked", "by": str(), "detail": str(reason)}:

@@ -32,11 +32,11 @@ from pydrm.system.threads import to_thread
 
 __all__ = ["ROUTES", "Watch", "add_watch"]
 
-EVERY_S = 1.0
+INTERVAL_S = 1.0
 # With 100,000 resources a snapshot takes a second. The interval then grows to stay within this share of a CPU.
 CPU_SHARE_MAX = 0.05
 # A snapshot is also slow if the process stalls meanwhile, which must not silence the stream for minutes.
-EVERY_MAX_S = 30.0
+INTERVAL_MAX_S = 30.0
 # Between snapshots that are further apart, a line without rows shows that the node is still responsive.
 KEEPALIVE_S = 5.0
 
@@ -108,7 +108,7 @@ class Watch:
                 began_at = clock()
                 self._newest = await self._take_snapshot()
                 took_s = clock() - began_at
-                self._next_snapshot_at = began_at + min(max(EVERY_S, took_s / CPU_SHARE_MAX), EVERY_MAX_S)
+                self._next_snapshot_at = began_at + min(max(INTERVAL_S, took_s / CPU_SHARE_MAX), INTERVAL_MAX_S)
             return self._newest
 
     async def _take_snapshot(self) -> Snapshot:

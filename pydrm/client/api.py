@@ -7,7 +7,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 
-from pydrm.client.failover import OF_CLIENT, Nodes
+from pydrm.client.failover import CLIENT_DEFAULT, Nodes
 from pydrm.errors import ClusterRefused, ConfigurationError
 from pydrm.text.timeouts import Timeout
 
@@ -28,7 +28,7 @@ class Applied:
     def add(
         self,
         *resources: Resource | Iterable[Resource],
-        timeout: Timeout = OF_CLIENT,
+        timeout: Timeout = CLIENT_DEFAULT,
         on_progress: Callable[[str, int], object] | None = None,
     ) -> None:
         """Add *resources*, or replace their definitions. See `Client.add` for arguments and exceptions."""
@@ -36,7 +36,7 @@ class Applied:
 
         add_in_parts(self._nodes, resources, timeout, on_progress, path="/v1/applied")
 
-    def remove(self, *ids: str | Resource, timeout: Timeout = OF_CLIENT) -> list[str]:
+    def remove(self, *ids: str | Resource, timeout: Timeout = CLIENT_DEFAULT) -> list[str]:
         """Remove those of *ids* that `pydrm apply --prune` may remove, and return their ids."""
         removed: list[str] = []
         for start in range(0, len(ids), PART_IDS_MAX):
@@ -71,7 +71,7 @@ class Budgets:
         requests_per_second: float | None = None,
         sessions_per_day: int | None = None,
         connections_per_node: int | None = None,
-        timeout: Timeout = OF_CLIENT,
+        timeout: Timeout = CLIENT_DEFAULT,
     ) -> tuple[str, ...]:
         """
         Set the limits of *group*, replacing all previous ones, and return the groups that were limited.
@@ -92,7 +92,7 @@ class Budgets:
         # Older nodes only return the name.
         return tuple(response.value.get("groups", (group,)))
 
-    def remove(self, group: str, *, timeout: Timeout = OF_CLIENT) -> bool:
+    def remove(self, group: str, *, timeout: Timeout = CLIENT_DEFAULT) -> bool:
         """
         Remove all limits of *group* and return whether it had any.
 
@@ -101,7 +101,7 @@ class Budgets:
         """
         return self._changed("/v1/budgets/remove", group, timeout)
 
-    def resume(self, group: str, *, timeout: Timeout = OF_CLIENT) -> bool:
+    def resume(self, group: str, *, timeout: Timeout = CLIENT_DEFAULT) -> bool:
         """
         End the cooldown of a rate-limited *group* and return whether it had one.
 
@@ -118,7 +118,7 @@ class Budgets:
     def _changed(self, path: str, group: str, timeout: Timeout) -> bool:
         """Post *group* to *path*; return False if there was nothing to change."""
         try:
-            self._nodes.post(path, {"group": group}, timeout, is_done_if="not-found")
+            self._nodes.post(path, {"group": group}, timeout, success_reason="not-found")
         except ClusterRefused as rejected:
             if rejected.reason != "not-found":
                 raise
@@ -137,7 +137,7 @@ class Settings:
         settings: SharedSettings = self._nodes.get("/v1/settings")
         return settings
 
-    def set(self, *, lease_ttl: float | timedelta | str, timeout: Timeout = OF_CLIENT) -> None:
+    def set(self, *, lease_ttl: float | timedelta | str, timeout: Timeout = CLIENT_DEFAULT) -> None:
         """
         Change the settings without closing or moving any resource. Idempotent.
 
@@ -165,13 +165,13 @@ class Voters:
         """Return the names of the voters, sorted."""
         return sorted(self._nodes.get("/v1/status")["voters"])
 
-    def add(self, name: str, *, timeout: Timeout = OF_CLIENT) -> None:
+    def add(self, name: str, *, timeout: Timeout = CLIENT_DEFAULT) -> None:
         """Make the running node *name* a voter."""
         self._nodes.post("/v1/voters/add", {"name": name}, timeout)
 
-    def remove(self, name: str, *, timeout: Timeout = OF_CLIENT) -> None:
+    def remove(self, name: str, *, timeout: Timeout = CLIENT_DEFAULT) -> None:
         """Remove the node *name* from the voters. If it is running, it continues without a vote."""
-        self._nodes.post("/v1/voters/remove", {"name": name}, timeout, is_done_if="not-found")
+        self._nodes.post("/v1/voters/remove", {"name": name}, timeout, success_reason="not-found")
 
     def replace(self, name: str, *, timeout: Timeout = 60) -> None:
         """Restore a voter that lost its data directory, under the same name."""
@@ -184,18 +184,18 @@ class Replicas:
     def __init__(self, nodes: Nodes) -> None:
         self._nodes = nodes
 
-    def init(self, replicas: int, *, replaces: str = "", timeout: Timeout = OF_CLIENT) -> Founded:
+    def init(self, replicas: int, *, replaces: str = "", timeout: Timeout = CLIENT_DEFAULT) -> Founded:
         """Form a new cluster from exactly *replicas* new replicas, discarding the cluster with the id *replaces*."""
         return self._found("init", {"replicas": replicas, "replaces": replaces}, timeout)
 
-    def recover(self, *, force: bool = False, timeout: Timeout = OF_CLIENT) -> Founded:
+    def recover(self, *, force: bool = False, timeout: Timeout = CLIENT_DEFAULT) -> Founded:
         """Replace a cluster that has lost its quorum permanently. Without *force*, only raise a warning."""
         return self._found("recover", {"force": force}, timeout)
 
     def _found(self, command: str, body: object, timeout: Timeout) -> Founded:
         from pydrm.results import Founded
 
-        return Founded(**self._nodes.post(f"/v1/replicas/{command}", body, timeout, may_repeat=False).value)
+        return Founded(**self._nodes.post(f"/v1/replicas/{command}", body, timeout, is_retryable=False).value)
 
 
 class Webhooks:
@@ -216,7 +216,7 @@ class Webhooks:
         resource: str | Resource | None = None,
         *,
         event_ids: Sequence[str] | None = None,
-        timeout: Timeout = OF_CLIENT,
+        timeout: Timeout = CLIENT_DEFAULT,
     ) -> int:
         """
         Retry the failed deliveries of the webhook *resource*, or of all webhooks, and return how many there are.
@@ -229,7 +229,7 @@ class Webhooks:
         """
         id = None if resource is None else id_of(resource)
         body = {"resource": id, "event_ids": None if event_ids is None else list(event_ids)}
-        response = self._nodes.post("/v1/webhooks/replay", body, timeout, may_repeat=False)
+        response = self._nodes.post("/v1/webhooks/replay", body, timeout, is_retryable=False)
         return int(response.value["replayed"])
 
     def discard(
@@ -237,7 +237,7 @@ class Webhooks:
         resource: str | Resource | None = None,
         *,
         event_ids: Sequence[str] | None = None,
-        timeout: Timeout = OF_CLIENT,
+        timeout: Timeout = CLIENT_DEFAULT,
     ) -> int:
         """
         Delete the failed deliveries of the webhook *resource*, or of all webhooks, and return how many there were.
@@ -250,7 +250,7 @@ class Webhooks:
         """
         id = None if resource is None else id_of(resource)
         body = {"resource": id, "event_ids": None if event_ids is None else list(event_ids)}
-        response = self._nodes.post("/v1/webhooks/discard", body, timeout, may_repeat=False)
+        response = self._nodes.post("/v1/webhooks/discard", body, timeout, is_retryable=False)
         return int(response.value["discarded"])
 
 

@@ -68,7 +68,7 @@ def compare_in_parts(nodes: Nodes, resources: Resources, timeout: Timeout) -> di
     return differing
 
 
-def _report_nothing(doing: str, done: int) -> None:
+def _report_nothing(action_label: str, done: int) -> None:
     pass
 
 

@@ -14,7 +14,7 @@ from urllib.parse import quote, urlencode
 
 from pydrm.client.api import PART_IDS_MAX, Applied, Budgets, Replicas, Settings, Voters, Webhooks, id_of
 from pydrm.client.connection import Address, Credentials
-from pydrm.client.failover import OF_CLIENT, Nodes
+from pydrm.client.failover import CLIENT_DEFAULT, Nodes
 from pydrm.errors import ClusterRefused, ConfigurationError, Unavailable
 from pydrm.text.parsing import unquoted
 from pydrm.text.timeouts import Timeout
@@ -123,7 +123,7 @@ class Client:
     def add(
         self,
         *resources: Resource | Iterable[Resource],
-        timeout: Timeout = OF_CLIENT,
+        timeout: Timeout = CLIENT_DEFAULT,
         on_progress: Callable[[str, int], object] | None = None,
     ) -> list[AssignmentView]:
         """
@@ -147,7 +147,7 @@ class Client:
         responses = add_in_parts(self._nodes, flat, timeout, on_progress, path="/v1/resources?assignments=true")
         return views_in(self._nodes, responses, [resource.id for resource in flat])
 
-    def remove(self, *ids: str | Resource, timeout: Timeout = OF_CLIENT) -> list[str]:
+    def remove(self, *ids: str | Resource, timeout: Timeout = CLIENT_DEFAULT) -> list[str]:
         """
         Remove resources from the cluster and return the ids of those that existed. Idempotent.
 
@@ -156,7 +156,7 @@ class Client:
         """
         return self._for_each(ids, "remove", {}, timeout, if_repeated=True)
 
-    def pause(self, *ids: str | Resource, reason: str = "", timeout: Timeout = OF_CLIENT) -> list[str]:
+    def pause(self, *ids: str | Resource, reason: str = "", timeout: Timeout = CLIENT_DEFAULT) -> list[str]:
         """
         Pause resources until `resume` is called, and return the ids of those that exist. Idempotent.
 
@@ -168,7 +168,7 @@ class Client:
         """
         return self._for_each(ids, "pause", {"reason": reason}, timeout)
 
-    def resume(self, *ids: str | Resource, timeout: Timeout = OF_CLIENT) -> list[str]:
+    def resume(self, *ids: str | Resource, timeout: Timeout = CLIENT_DEFAULT) -> list[str]:
         """
         Resume paused, quarantined or failed resources and return the ids of those that exist. Idempotent.
 
@@ -190,7 +190,7 @@ class Client:
         value: Json | bytes = base64.b64decode(found["base64"]) if "base64" in found else found["value"]
         return value
 
-    def set_checkpoint(self, id: str | Resource, value: Json | bytes, *, timeout: Timeout = OF_CLIENT) -> None:
+    def set_checkpoint(self, id: str | Resource, value: Json | bytes, *, timeout: Timeout = CLIENT_DEFAULT) -> None:
         """
         Replace the checkpoint of a resource, and reopen the resource from there.
 
@@ -207,13 +207,13 @@ class Client:
         """
         content = {"base64": base64.b64encode(value).decode()} if isinstance(value, bytes) else {"value": value}
         # A repeated request could rewind a holder that has already continued from the first one.
-        self._nodes.post("/v1/resources/checkpoint", {"id": id_of(id), **content}, timeout, may_repeat=False)
+        self._nodes.post("/v1/resources/checkpoint", {"id": id_of(id), **content}, timeout, is_retryable=False)
 
-    def clear_checkpoint(self, id: str | Resource, *, timeout: Timeout = OF_CLIENT) -> None:
+    def clear_checkpoint(self, id: str | Resource, *, timeout: Timeout = CLIENT_DEFAULT) -> None:
         """Clear the checkpoint of a resource, and reopen the resource without one; see `set_checkpoint`."""
         self.set_checkpoint(id, None, timeout=timeout)
 
-    def force_release(self, id: str | Resource, *, reason: str, timeout: Timeout = OF_CLIENT) -> None:
+    def force_release(self, id: str | Resource, *, reason: str, timeout: Timeout = CLIENT_DEFAULT) -> None:
         """
         Take a resource away from a holder that fails to close it.
 
@@ -228,9 +228,9 @@ class Client:
             Unavailable: No quorum before the timeout. The resource may still be released.
         """
         body = {"id": id_of(id), "reason": reason}
-        self._nodes.post("/v1/resources/release", body, timeout, may_repeat=False)
+        self._nodes.post("/v1/resources/release", body, timeout, is_retryable=False)
 
-    def reconnect(self, id: str | Resource, *, reason: str = "", timeout: Timeout = OF_CLIENT) -> None:
+    def reconnect(self, id: str | Resource, *, reason: str = "", timeout: Timeout = CLIENT_DEFAULT) -> None:
         """
         Make a resource try again now, or replace its connection if it is open.
 
@@ -245,9 +245,9 @@ class Client:
             Unavailable: The holder did not respond in time. It may still reconnect.
         """
         body = {"id": id_of(id), "reason": reason}
-        self._nodes.post("/v1/resources/reconnect", body, timeout, may_repeat=False)
+        self._nodes.post("/v1/resources/reconnect", body, timeout, is_retryable=False)
 
-    def refresh(self, id: str | Resource, *, force: bool = False, timeout: Timeout = OF_CLIENT) -> Refreshed:
+    def refresh(self, id: str | Resource, *, force: bool = False, timeout: Timeout = CLIENT_DEFAULT) -> Refreshed:
         """
         Make the source *id* fetch its list now, and wait until the list has been applied. Idempotent.
 
@@ -266,7 +266,7 @@ class Client:
         return Refreshed(response["withheld"], response["detail"])
 
     def publish(
-        self, topic: str, payload: bytes | str | Json, *, event_id: str | None = None, timeout: Timeout = OF_CLIENT
+        self, topic: str, payload: bytes | str | Json, *, event_id: str | None = None, timeout: Timeout = CLIENT_DEFAULT
     ) -> Publication:
         """
         Publish an event, which the cluster delivers to every webhook with a matching topic.
@@ -289,10 +289,10 @@ class Client:
         event: dict[str, object] = {"topic": topic, "payload": payload, "event_id": event_id}
         if isinstance(payload, (bytes, bytearray, memoryview)):
             event |= {"payload": None, "base64": base64.b64encode(payload).decode()}
-        response = self._nodes.post("/v1/events", event, timeout, may_repeat=event_id is not None)
+        response = self._nodes.post("/v1/events", event, timeout, is_retryable=event_id is not None)
         return Publication(**response.value)
 
-    def send(self, id: str | Resource, data: str | bytes, *, timeout: Timeout = OF_CLIENT) -> Delivered:
+    def send(self, id: str | Resource, data: str | bytes, *, timeout: Timeout = CLIENT_DEFAULT) -> Delivered:
         """
         Send *data* over a resource's connection, and return the holder, its fencing token and the handler's reply.
 
@@ -309,13 +309,13 @@ class Client:
         if not isinstance(data, (str, bytes)):
             raise ConfigurationError(f"must be str or bytes, not {type(data).__name__}", field="data")
         value = {"text": data} if isinstance(data, str) else {"base64": base64.b64encode(data).decode()}
-        sent = self._nodes.post("/v1/send?reply=true", {"id": id_of(id), **value}, timeout, may_repeat=False).value
+        sent = self._nodes.post("/v1/send?reply=true", {"id": id_of(id), **value}, timeout, is_retryable=False).value
         reply = base64.b64decode(sent["base64"]) if "base64" in sent else sent.get("reply")
         return Delivered(sent["node"], sent["token"], reply, sent.get("reply_error", ""))
 
     # --- maintenance -------------------------------------------------------------------------------------------------
 
-    def cordon(self, node: str, *, timeout: Timeout = OF_CLIENT) -> None:
+    def cordon(self, node: str, *, timeout: Timeout = CLIENT_DEFAULT) -> None:
         """
         Stop assigning new resources to *node* until `uncordon` is called. Idempotent.
 
@@ -327,7 +327,7 @@ class Client:
         """
         self._nodes.post("/v1/nodes/cordon", {"name": node}, timeout)
 
-    def uncordon(self, node: str, *, timeout: Timeout = OF_CLIENT) -> None:
+    def uncordon(self, node: str, *, timeout: Timeout = CLIENT_DEFAULT) -> None:
         """
         Allow resources to be assigned to *node* again. Idempotent.
 
@@ -341,7 +341,7 @@ class Client:
         self,
         node: str,
         *,
-        timeout: Timeout = OF_CLIENT,
+        timeout: Timeout = CLIENT_DEFAULT,
         on_progress: Callable[[int], object] | None = None,
     ) -> list[LeftRow]:
         """
@@ -388,7 +388,7 @@ class Client:
         rows: list[LeftRow] = self._nodes.get(f"/v1/nodes/left?{urlencode({'name': node})}")
         return rows
 
-    def move(self, id: str | Resource, node: str, *, timeout: Timeout = OF_CLIENT) -> None:
+    def move(self, id: str | Resource, node: str, *, timeout: Timeout = CLIENT_DEFAULT) -> None:
         """
         Move a resource to *node*. Idempotent.
 
@@ -410,7 +410,7 @@ class Client:
         plan: Plan = self._nodes.get(f"/v1/plan?{urlencode({'without': without})}")
         return plan
 
-    def balance(self, *, timeout: Timeout = OF_CLIENT) -> None:
+    def balance(self, *, timeout: Timeout = CLIENT_DEFAULT) -> None:
         """
         Rebalance resources across the nodes now, instead of waiting for `even_after`.
 
@@ -420,7 +420,7 @@ class Client:
         """
         self._nodes.post("/v1/balance", {}, timeout)
 
-    def forget_node(self, name: str, *, timeout: Timeout = OF_CLIENT) -> None:
+    def forget_node(self, name: str, *, timeout: Timeout = CLIENT_DEFAULT) -> None:
         """
         Remove a stopped, non-voting node from the list of nodes. It may rejoin later.
 
@@ -429,9 +429,9 @@ class Client:
                 resources open ("invalid").
             Unavailable: No quorum before the timeout. The node may still be removed; retry the call.
         """
-        self._nodes.post("/v1/nodes/forget", {"name": name}, timeout, is_done_if="not-found")
+        self._nodes.post("/v1/nodes/forget", {"name": name}, timeout, success_reason="not-found")
 
-    def finish_upgrade(self, *, timeout: Timeout = OF_CLIENT) -> int:
+    def finish_upgrade(self, *, timeout: Timeout = CLIENT_DEFAULT) -> int:
         """
         Activate the newest protocol that all nodes support, and return its number. Idempotent.
 
@@ -472,7 +472,7 @@ class Client:
         return row
 
     def compare(
-        self, *resources: Resource | Iterable[Resource], timeout: Timeout = OF_CLIENT
+        self, *resources: Resource | Iterable[Resource], timeout: Timeout = CLIENT_DEFAULT
     ) -> dict[str, list[str] | None]:
         """
         Compare *resources* with their definitions in the cluster, without changing anything.

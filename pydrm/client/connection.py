@@ -78,14 +78,14 @@ class HttpRequest(NamedTuple):
 
     Attributes:
         path: Path and query, without the timeout parameter.
-        may_repeat, is_done_if: See `Nodes.post`.
+        is_retryable, success_reason: See `Nodes.post`.
     """
 
     method: str
     path: str
     body: bytes | None = None
-    may_repeat: bool = True
-    is_done_if: str = ""
+    is_retryable: bool = True
+    success_reason: str = ""
 
 
 class HttpConnection:

@@ -25,7 +25,7 @@ from pydrm.errors import ClusterRefused, ConfigurationError
 from pydrm.text.timeouts import Timeout, seconds_of
 
 # The default `timeout` of client methods, as shown by `help`.
-OF_CLIENT = "that of the client"
+CLIENT_DEFAULT = "that of the client"
 
 # Without quorum, a node responds to a change only after the timeout, so the client waits a little longer.
 GRACE_S = 2.0
@@ -67,14 +67,14 @@ class Nodes:
         return self.request(HttpRequest("GET", path), timeout_s=self._timeout_s).value
 
     def post(
-        self, path: str, value: object, timeout: Timeout, *, may_repeat: bool = True, is_done_if: str = ""
+        self, path: str, value: object, timeout: Timeout, *, is_retryable: bool = True, success_reason: str = ""
     ) -> NodeResponse:
         """
         Send *value* as JSON in a POST request to *path*.
 
         Args:
-            may_repeat: Whether the request is idempotent.
-            is_done_if: A rejection reason that, on a retry, means that the first attempt succeeded.
+            is_retryable: Whether the request is idempotent.
+            success_reason: A rejection reason that, on a retry, means that the first attempt succeeded.
 
         Raises:
             ConfigurationError: *value* is not a JSON value.
@@ -84,11 +84,13 @@ class Nodes:
             body = json.dumps(value, allow_nan=False).encode()
         except (TypeError, ValueError, RecursionError) as error:
             raise ConfigurationError(f"cannot be sent as JSON: {error}") from error
-        return self.request(HttpRequest("POST", path, body, may_repeat, is_done_if), timeout_s=self.seconds_of(timeout))
+        return self.request(
+            HttpRequest("POST", path, body, is_retryable, success_reason), timeout_s=self.seconds_of(timeout)
+        )
 
     def seconds_of(self, timeout: Timeout) -> float:
-        """Return *timeout* in seconds, or the client's default if it is `OF_CLIENT`."""
-        return self._timeout_s if timeout == OF_CLIENT else seconds_of(timeout)
+        """Return *timeout* in seconds, or the client's default if it is `CLIENT_DEFAULT`."""
+        return self._timeout_s if timeout == CLIENT_DEFAULT else seconds_of(timeout)
 
     def request(self, request: HttpRequest, *, timeout_s: float) -> NodeResponse:
         """
@@ -110,14 +112,14 @@ class Nodes:
                 value = self._request_at(self._addresses[number], request, left_s, is_last=turn == count - 1)
             except Unanswered as failure:
                 failures.append(failure)
-                if not (failure.unsent or request.may_repeat):
+                if not (failure.unsent or request.is_retryable):
                     self._preferred = (number + 1) % count
                     break
                 # The grace period is not taken from the next node's share.
-                used_s = min(time.monotonic() - began_s, left_s / 2 if request.may_repeat else left_s)
+                used_s = min(time.monotonic() - began_s, left_s / 2 if request.is_retryable else left_s)
                 left_s = max(left_s - used_s, _TIMEOUT_MIN_S)
             except ClusterRefused as rejected:
-                if is_retry and rejected.reason == request.is_done_if:
+                if is_retry and rejected.reason == request.success_reason:
                     return NodeResponse({}, is_retry)
                 raise
             else:
@@ -130,9 +132,9 @@ class Nodes:
         share_s = left_s if is_last else left_s / 2
         connection = HttpConnection(address, self._credentials, timeout_s=share_s)
         connection.open()
-        timeout_s = share_s if request.may_repeat else left_s
+        timeout_s = share_s if request.is_retryable else left_s
         # With a short timeout, trying the next node is better than waiting for this one to explain its failure.
-        grace_s = min(GRACE_S, _GRACE_MIN_S + share_s / 2) if request.may_repeat and not is_last else GRACE_S
+        grace_s = min(GRACE_S, _GRACE_MIN_S + share_s / 2) if request.is_retryable and not is_last else GRACE_S
         status, content = connection.exchange(request, timeout_s=timeout_s, grace_s=grace_s)
         if status != HTTPStatus.OK:
             failure = failure_of(status, content, address.url)

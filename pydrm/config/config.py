@@ -172,9 +172,9 @@ class Config:
         environ = environ or {}
         path = path if path is not None else unquoted(environ.get("PYDRM_CONFIG", "")) or None
         config = _checked(RawSettings.read(_NAMES, given, environ, Path(path) if path is not None else None))
-        _warn_of_open_admin(config)
-        _warn_of_empty_limits(config, environ)
-        _warn_of_missing_peers(config, environ)
+        _warn_about_open_admin(config)
+        _warn_about_empty_limits(config, environ)
+        _warn_about_missing_peers(config, environ)
         return config
 
 
@@ -310,7 +310,7 @@ def _reject_duplicate_ids(resources: Iterable[Resource]) -> None:
         seen.add(resource.id)
 
 
-def _warn_of_open_admin(config: Config) -> None:
+def _warn_about_open_admin(config: Config) -> None:
     is_restricted = config.admin_token_file or config.admin_read_token_file or config.admin_tls
     if config.admin is not None and not is_restricted and not is_loopback(config.admin):
         logger.warning(
@@ -321,7 +321,7 @@ def _warn_of_open_admin(config: Config) -> None:
         )
 
 
-def _warn_of_empty_limits(config: Config, environ: Mapping[str, str]) -> None:
+def _warn_about_empty_limits(config: Config, environ: Mapping[str, str]) -> None:
     """Warn if an empty variable, which counts as unset, looks like an empty list."""
     for name in ("readable_variables", "readable_directories"):
         if (variable := f"PYDRM_{name.upper()}") in environ and not config.is_given(name):
@@ -332,7 +332,7 @@ def _warn_of_empty_limits(config: Config, environ: Mapping[str, str]) -> None:
             )
 
 
-def _warn_of_missing_peers(config: Config, environ: Mapping[str, str]) -> None:
+def _warn_about_missing_peers(config: Config, environ: Mapping[str, str]) -> None:
     """Warn if a single-node cluster looks like a replica whose peer list is missing."""
     if config.peers or config.discover:
         return

@@ -13,7 +13,7 @@ from typing import Any
 from pydrm.core.decide import kept_checkpoints
 from pydrm.core.decide.placement.candidates import accepts
 from pydrm.core.decide.placement.placement import unfinished
-from pydrm.core.decide.placement.rebalance import is_exempt, shunned
+from pydrm.core.decide.placement.rebalance import former_holders, is_exempt
 from pydrm.core.decide.placement.rebalance_delay import flapping, waits
 from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
@@ -44,7 +44,7 @@ def check(state: State) -> list[str]:
         *_holders_are_known_incarnations(state),
         *verify(state),
         *_sessions_are_live(state),
-        *_load_is_even(state),
+        *_load_is_balanced(state),
         *_check_budgets(state),
         *_watermarks_are_of_incarnations(state),
         *_check_kept(state),
@@ -76,7 +76,7 @@ def _check_settings(state: State) -> Iterator[str]:
     if not names or names != sorted(set(names)) or len({voter.replica_id for voter in settings.voters}) < len(names):
         yield f"the voters are {settings.voters}"
     for name, node in state.nodes.items():
-        if node.lives and node.protocol < settings.protocol:
+        if node.is_alive and node.protocol < settings.protocol:
             yield f"{name} is live at protocol {node.protocol}, but the active protocol is {settings.protocol}"
 
 
@@ -154,14 +154,14 @@ def _index_follows_from_assignments(state: State) -> Iterator[str]:
         "groups",
         "permits",
         "permits_at",
-        "companions",
+        "anti_affinity_peers",
     ):
         if getattr(kept, name) != getattr(fresh, name):
             yield f"index.{name} is {_short(getattr(kept, name))}, should be {_short(getattr(fresh, name))}"
     queues: list[tuple[str, Queue[Any]]] = [("waiting", queue) for queue in kept.waiting.values()]
     queues += [(f"handles of {incarnation}", queue) for incarnation, queue in kept.handles.items()]
-    queues += [(f"settled of {node}", queue) for node, lots in kept.settled.items() for queue in lots.values()]
-    queues += [(f"pools of {node}", queue) for node, lots in kept.pools.items() for queue in lots.values()]
+    queues += [(f"settled of {node}", queue) for node, classes in kept.settled.items() for queue in classes.values()]
+    queues += [(f"pools of {node}", queue) for node, classes in kept.pools.items() for queue in classes.values()]
     for name, queue in queues:
         numbers = [number for number, _ in queue.items()]
         if numbers != sorted(numbers) or len(numbers) != len(queue):
@@ -253,7 +253,7 @@ def _sessions_are_live(state: State) -> Iterator[str]:
             yield f"{client} has ended and still has a session"
 
 
-def _load_is_even(state: State) -> Iterator[str]:
+def _load_is_balanced(state: State) -> Iterator[str]:
     """Check that, once no resource is moving, no single move would improve the balance."""
     apart = flapping(state)
     alive = [name for name, node in state.nodes.items() if node.state is NodeState.ALIVE and name not in apart]
@@ -269,22 +269,22 @@ def _load_is_even(state: State) -> Iterator[str]:
     }
     places = {name: state.capabilities.zones.get(name, name) for name, node in state.nodes.items() if accepts(node)}
     for assignment in filter(is_movable, state.assignments.values()):
-        needs, weight, giver = state.needs(assignment.resource), assignment.weight, assignment.holder
-        assert giver is not None
-        if is_exempt(state, needs) or shunned(state, assignment.resource):
+        needs, weight, donor = state.needs(assignment.resource), assignment.weight, assignment.holder
+        assert donor is not None
+        if is_exempt(state, needs) or former_holders(state, assignment.resource):
             continue
         for name in reported:
-            if giver.node not in loads or state.capabilities.lacks(name, needs):
+            if donor.node not in loads or state.capabilities.lacks(name, needs):
                 continue
             group = assignment.group
             if group in state.per_node and state.index.groups[group].get(name, 0) >= state.per_node[group]:
                 continue
-            near = state.index.companions.by_place(needs.apart, places)
-            if places[name] != places[giver.node] and needs.apart and near[places[name]] >= near[places[giver.node]]:
+            near = state.index.anti_affinity_peers.by_place(needs.apart, places)
+            if places[name] != places[donor.node] and needs.apart and near[places[name]] >= near[places[donor.node]]:
                 continue
-            given = (2 * loads[giver.node] - weight) * capacities[name]
-            if given > (2 * loads[name] + weight) * capacities[giver.node]:
-                yield f"the load is uneven: {loads}, and {assignment.resource} could go from {giver.node} to {name}"
+            given = (2 * loads[donor.node] - weight) * capacities[name]
+            if given > (2 * loads[name] + weight) * capacities[donor.node]:
+                yield f"the load is uneven: {loads}, and {assignment.resource} could go from {donor.node} to {name}"
                 return
 
 

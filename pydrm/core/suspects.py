@@ -39,11 +39,13 @@ class Suspicion(msgspec.Struct, frozen=True):
 
 def suspicion(state: State) -> Suspicion | None:
     """Return the resources that are a more likely cause of crashes than their holders, if any. Thread-safe."""
-    feared = [one for one in suspected(state) if is_confirmed_suspect(one)]
-    if not feared:
+    confirmed_suspects = [one for one in suspected(state) if is_confirmed_suspect(one)]
+    if not confirmed_suspects:
         return None
-    nodes = tuple(sorted({name for one in feared for name in one.nodes}))
-    return Suspicion(tuple([one.resource for one in feared]), max(one.times for one in feared), nodes)
+    nodes = tuple(sorted({name for one in confirmed_suspects for name in one.nodes}))
+    return Suspicion(
+        tuple([one.resource for one in confirmed_suspects]), max(one.times for one in confirmed_suspects), nodes
+    )
 
 
 def listed(names: tuple[str, ...]) -> str:

@@ -41,7 +41,7 @@ T = TypeVar("T")
 
 REQUEST_BYTES_MAX = ENTRY_BYTES_MAX - 1024
 _RESPONSE_LATE_S = 5.0
-_PROVE_AGAIN_S = 0.2
+_PROOF_RETRY_S = 0.2
 
 
 class Engine:
@@ -185,7 +185,7 @@ class Engine:
         A leader drops a change while another is in progress. With a slow disk a proposal takes seconds, so a retry does
         not cancel earlier attempts.
         """
-        backoff_s = _PROVE_AGAIN_S
+        backoff_s = _PROOF_RETRY_S
         attempts: set[asyncio.Task[CommandResponse]] = set()
         try:
             while True:
@@ -202,9 +202,9 @@ class Engine:
             for one in attempts:
                 one.cancel()
 
-    async def give_up_leadership(self) -> bool:
+    async def step_down(self) -> bool:
         """Have another voter lead instead of this stopping node, and return whether it may exit now. Idempotent."""
-        return await self._query(lambda replica: replica.give_up_leadership())
+        return await self._query(lambda replica: replica.step_down())
 
     async def give_up_vote(self) -> bool:
         """Ask the leader to move this identical replica's vote, and return whether it may exit now. Idempotent."""

@@ -29,7 +29,7 @@ Message = tuple[str, Frame]  # (peer, frame)
 _LONG_S = 0.1
 
 
-def true_already(frame: Frame, journal: Journal) -> Frame | None:
+def durable_part(frame: Frame, journal: Journal) -> Frame | None:
     """Return *frame*, or the part of it that is backed by the disk, or None if it has to wait."""
     match frame:
         case Forward() | TimeoutNow():
@@ -85,7 +85,7 @@ class Outbox:
             return
         takes_long = self.syncing and self._now() - self.began_at > _LONG_S
         for peer, frame in messages:
-            early = true_already(frame, self._journal)
+            early = durable_part(frame, self._journal)
             if early is not frame:
                 self._waiting.append((peer, frame))
             if early is frame or (early is not None and takes_long):

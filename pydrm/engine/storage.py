@@ -16,7 +16,7 @@ from pydrm.engine.disk.data_directory import DataDirectory
 from pydrm.engine.disk.restore import restore_newest
 from pydrm.engine.disk.segment_format import JournalDamaged
 from pydrm.engine.disk.slow_disk import SlowDisk
-from pydrm.engine.disk.snapshots import Heading
+from pydrm.engine.disk.snapshots import SnapshotHeader
 from pydrm.engine.links.frames import Frame
 from pydrm.engine.outbox import Outbox
 from pydrm.engine.runtime.host import Host
@@ -26,7 +26,7 @@ from pydrm.monitoring.instruments import Histogram
 from pydrm.system.debuggers import hide_from_debugger
 
 # An idle node writes little, so it may take a minute until its journal needs another block of the disk.
-_CHECK_ROOM_S = 1.0
+_SPACE_CHECK_S = 1.0
 
 
 class Storage:
@@ -65,7 +65,7 @@ class Storage:
         *,
         send: Callable[[str, Frame], None],
         synced: Callable[[], None],
-        arrived: Callable[[Heading, State], None],
+        arrived: Callable[[SnapshotHeader, State], None],
         failed: Callable[[BaseException], None],
     ) -> None:
         """
@@ -90,7 +90,7 @@ class Storage:
             raise self.discard(error.damage) from error
         now, slow_disk = self._host.clock.now, SlowDisk(self._path, state)
         self._failed = failed
-        self._check_room_at = now()
+        self._check_space_at = now()
 
         def recorded(took_s: float) -> None:
             self.syncs.record(took_s)
@@ -124,20 +124,20 @@ class Storage:
         return self._slow_disk.problem(now)
 
     @property
-    def quick_s(self) -> float:
+    def fast_s(self) -> float:
         """The longest acceptable sync, in seconds."""
-        return self._slow_disk.quick_s
+        return self._slow_disk.fast_s
 
     def look(self, now: float) -> None:
         """Check for a stuck write or a full disk. Call it on every tick."""
         if self.outbox.syncing:
             self._slow_disk.look(now - self.outbox.began_at, now)
-        elif now >= self._check_room_at and self._path is not None:
-            self._check_room_at = now + _CHECK_ROOM_S
+        elif now >= self._check_space_at and self._path is not None:
+            self._check_space_at = now + _SPACE_CHECK_S
             checked = asyncio.get_running_loop().run_in_executor(self._thread, self.directory.check_room)
-            checked.add_done_callback(self._room_checked)
+            checked.add_done_callback(self._space_checked)
 
-    def _room_checked(self, checked: asyncio.Future[None]) -> None:
+    def _space_checked(self, checked: asyncio.Future[None]) -> None:
         try:
             checked.result()
         except OSError as error:

@@ -8,7 +8,7 @@ from pydrm.agent.reports.rejection import error_of
 from pydrm.core.commands.request import Command
 from pydrm.core.commands.resources import AddResources
 from pydrm.core.commands.settings import RaiseProtocol
-from pydrm.core.decide.protocol import PROTOCOL, raisable
+from pydrm.core.decide.protocol import PROTOCOL, upgrade_target
 from pydrm.core.decide.settings import decide_raise_protocol
 from pydrm.core.state.records.definitions import APPLIED, Definition
 from pydrm.core.state.records.resource import Resource
@@ -74,7 +74,7 @@ class Proposer:
         await self._running().describing.catch_up(timeout)
         for part in parts(definitions):
             if not if_absent:
-                _warn_of_takeover(part, self._running().engine.state)
+                _warn_about_takeover(part, self._running().engine.state)
             await self.propose(AddResources(part, if_absent), deadline - self._clock.now())
 
     async def propose_for(
@@ -121,7 +121,7 @@ class Proposer:
         return settings.protocol
 
 
-def _warn_of_takeover(definitions: Sequence[Definition], state: State) -> None:
+def _warn_about_takeover(definitions: Sequence[Definition], state: State) -> None:
     """Warn if adding *definitions* takes resources away from a source, which then never removes them."""
     records = (state.records.get(definition.id) for definition in definitions)
     taken = [
@@ -143,6 +143,6 @@ def _warn_of_takeover(definitions: Sequence[Definition], state: State) -> None:
 
 def _next_protocol(state: State) -> int | Rejected:
     """Return the protocol to activate, or the rejection, which doesn't need to go through the Raft log."""
-    to = raisable(state) or PROTOCOL
+    to = upgrade_target(state) or PROTOCOL
     response = decide_raise_protocol(state, RaiseProtocol(to)).response
     return response if isinstance(response, Rejected) else to

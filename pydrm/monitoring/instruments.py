@@ -50,13 +50,13 @@ class Tally:
         self._counts: Counter[str] = Counter()
 
     def record(self, label: str) -> None:
-        fits = label in self._counts or len(self._counts) < _LABELS_MAX or self._make_room()
+        fits = label in self._counts or len(self._counts) < _LABELS_MAX or self._evict()
         self._counts[label if fits else OTHERS] += 1
 
     def by_label(self) -> dict[str, int]:
         return dict(self._counts)
 
-    def _make_room(self) -> bool:
+    def _evict(self) -> bool:
         if self._in_use is None:
             return False
         for label in self._counts:

@@ -54,7 +54,7 @@ class Sources:
     def __init__(
         self,
         kinds: Kinds,
-        intake: DefinitionMaker,
+        ingest: DefinitionMaker,
         cluster: Callable[[], Cluster],
         *,
         clock: Clock,
@@ -63,7 +63,7 @@ class Sources:
         installed: Iterable[EntryPoint] | None = None,
     ) -> None:
         self._kinds = kinds
-        self._intake = intake
+        self._ingest = ingest
         self._cluster = cluster
         self._clock = clock
         self._random = random
@@ -104,7 +104,7 @@ class Sources:
             return
         from pydrm.sources.destination import check_hook_use
 
-        this_node = Capabilities(hold.node, hold.incarnation, (), hooks=self._intake.hook_names())
+        this_node = Capabilities(hold.node, hold.incarnation, (), hooks=self._ingest.hook_names())
         try:
             check_hook_use(hold.resource, resource_of(source.definition), [this_node])
         except InvalidResource as error:
@@ -121,7 +121,7 @@ class Sources:
     def _kind(self, origin: Origin) -> Kind:
         from pydrm.sources.sync import SourceKind
 
-        return SourceKind(origin, self._intake, self._cluster, clock=self._clock, random=self._random)
+        return SourceKind(origin, self._ingest, self._cluster, clock=self._clock, random=self._random)
 
     def _http(self) -> Origin:
         from pydrm.sources.http.origin import HttpOrigin

@@ -102,7 +102,7 @@ class _Demo:
         names = self._cluster.names
         self._do(f"start {_listed(names)}", lambda: self._start(*names))
         killed = self._leader()
-        self._say(self._takeover_from(killed))
+        self._print_step(self._takeover_from(killed))
         self._do(f"kill -9 {killed}, the leader", lambda: self._kill(killed))
         self._do(f"start {killed} again", lambda: self._start(killed))
         stopped = next(name for name in names if name != killed)
@@ -126,7 +126,7 @@ class _Demo:
         return self._cluster[name].terminate()
 
     def _do(self, title: str, action: Callable[[], float]) -> None:
-        self._say(title)
+        self._print_step(title)
         from_s = action()
         nodes = [name for name, state in self._states.items() if state == "running"]
 
@@ -137,9 +137,9 @@ class _Demo:
         if self._witness.wait_until(settled, timeout_s=SETTLE_TIMEOUT_S):
             loads = self._witness.diary().loads(nodes)
             shares = ", ".join(f"{name} {load}" for name, load in sorted(loads.items()))
-            self._say(f"  each resource has exactly one holder, and the load is balanced: {shares}")
+            self._print_step(f"  each resource has exactly one holder, and the load is balanced: {shares}")
         else:
-            self._say(f"  not settled after {SETTLE_TIMEOUT_S:.0f} s\n{self._cluster.log_tails(8)}")
+            self._print_step(f"  not settled after {SETTLE_TIMEOUT_S:.0f} s\n{self._cluster.log_tails(8)}")
         self._witness.wait_until(self._refresh, timeout_s=LINGER_S)
         self._steps.append(_Step(title, from_s, time.monotonic()))
 
@@ -158,7 +158,7 @@ class _Demo:
 
     # Output.
 
-    def _say(self, text: str) -> None:
+    def _print_step(self, text: str) -> None:
         self._view.say(time.monotonic() - self._began_s, text)
 
     def _refresh(self, diary: Diary) -> bool:

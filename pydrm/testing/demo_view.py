@@ -18,8 +18,8 @@ __all__ = ["Picture", "PlainView", "View", "rich_view"]
 COLOURS = ("cyan", "magenta", "yellow", "green", "blue", "bright_red", "bright_cyan", "bright_magenta", "bright_yellow")
 CELLS_MAX = 60
 BAR_CHARACTERS = 30
-SHOW_EVERY_S = 0.08
-LINE_EVERY_S = 0.4
+REFRESH_INTERVAL_S = 0.08
+LINE_INTERVAL_S = 0.4
 
 
 @attrs.frozen
@@ -54,7 +54,7 @@ class PlainView:
 
     def __init__(self, title: str) -> None:
         self._line = ""
-        self._shown_s = -LINE_EVERY_S
+        self._shown_s = -LINE_INTERVAL_S
         print(title, flush=True)
 
     def say(self, elapsed_s: float, text: str) -> None:
@@ -67,7 +67,7 @@ class PlainView:
             return
         line = "  ".join(f"{name} {load}" for name, _, load in picture.nodes) + f"  disconnected {unheld}"
         line += f"  HELD TWICE {twice}" if twice else ""
-        if line != self._line and picture.elapsed_s - self._shown_s >= LINE_EVERY_S:
+        if line != self._line and picture.elapsed_s - self._shown_s >= LINE_INTERVAL_S:
             self._line, self._shown_s = line, picture.elapsed_s
             print(f"{picture.elapsed_s:6.2f} s    {line}", flush=True)
 
@@ -103,7 +103,7 @@ class _RichView:
     def show(self, picture: Picture) -> None:
         self._picture = picture
         now_s = time.monotonic()
-        if now_s - self._shown_s >= SHOW_EVERY_S:
+        if now_s - self._shown_s >= REFRESH_INTERVAL_S:
             self._shown_s = now_s
             self._refresh()
 

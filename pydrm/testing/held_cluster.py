@@ -32,7 +32,7 @@ from pydrm.system.clock import SystemClock
 __all__ = ["HeldCluster"]
 
 LEASE_TTL_MS = 2000
-EVERY_S = 0.05
+INTERVAL_S = 0.05
 
 
 class HeldCluster:
@@ -92,7 +92,7 @@ class HeldCluster:
     async def _publish(self, topic: str) -> None:
         while True:
             await self._publishing.publish(topic, {}, event_id=None, by=None, timeout=1.0)
-            await self._clock.sleep(EVERY_S)
+            await self._clock.sleep(INTERVAL_S)
 
 
 def _topic(pattern: str) -> str:

@@ -16,7 +16,7 @@ from pydrm.testing.ports import Ports
 
 __all__ = ["ProcessCluster"]
 
-LOOK_EVERY_S = 0.05
+POLL_INTERVAL_S = 0.05
 
 
 class ProcessCluster:
@@ -143,7 +143,7 @@ class ProcessCluster:
                     raise RuntimeError(f"node {name} exited:\n{node.log_tail()}")
                 if time.monotonic() > deadline_s:
                     raise TimeoutError(f"node {name} is not ready after {timeout_s} s:\n{node.log_tail()}")
-                time.sleep(LOOK_EVERY_S)
+                time.sleep(POLL_INTERVAL_S)
 
     def leader(self) -> str:
         """Return the leader according to the first running node that knows one."""

@@ -18,7 +18,7 @@ from pydrm.testing.diary import Diary, DiaryEntry
 
 __all__ = ["Witness"]
 
-LOOK_EVERY_S = 0.02
+POLL_INTERVAL_S = 0.02
 
 
 class Witness:
@@ -97,7 +97,7 @@ class Witness:
         while not condition(self.diary()):
             if time.monotonic() > deadline_s:
                 return False
-            time.sleep(LOOK_EVERY_S)
+            time.sleep(POLL_INTERVAL_S)
         return True
 
     def wait_settled(

@@ -72,13 +72,13 @@ def parse_problem(error: Exception, data: bytes) -> str:
     number = int(named[-1])
     lines = data.decode(errors="replace").splitlines()
     line = "".join(lines[number - 1 : number])
-    oddity = typo_hint(line, is_json=False)
-    if not oddity and ":\u00a0" in "".join(lines[number - 2 : number - 1]):
+    typo = typo_hint(line, is_json=False)
+    if not typo and ":\u00a0" in "".join(lines[number - 2 : number - 1]):
         # YAML reads such a line as text, and fails only on the next.
-        oddity = "the line before has a no-break space; use a regular space instead"
+        typo = "the line before has a no-break space; use a regular space instead"
     if "cannot start any token" in message and line.lstrip(" ").startswith("\t"):
-        oddity = "it is indented with a tab, but YAML requires spaces"
-    return f"{message}: {oddity}" if oddity else message
+        typo = "it is indented with a tab, but YAML requires spaces"
+    return f"{message}: {typo}" if typo else message
 
 
 def typo_hint(line: str, *, is_json: bool) -> str:

@@ -62,11 +62,11 @@ def _with_message(cls: Any, message: str) -> BaseException:
             return new
     except Exception:  # noqa: BLE001 (a foreign class may need its attributes for anything)
         pass
-    return _namesake(cls.__module__, cls.__qualname__)(message)
+    return _stand_in_class(cls.__module__, cls.__qualname__)(message)
 
 
 @lru_cache(maxsize=256)
-def _namesake(module: str, name: str) -> type[Exception]:
+def _stand_in_class(module: str, name: str) -> type[Exception]:
     return type(name.rpartition(".")[2], (Exception,), {"__module__": module, "__qualname__": name})
 
 

@@ -109,7 +109,7 @@ class Clients:
         self._admins = admins
         self._url = url
         self._threads = threads
-        self._most = most
+        self._max = most
         self._random = random.Random(seed)
         self._numbers = count(1)
 
@@ -132,7 +132,7 @@ class Clients:
         while not over.is_set():
             node = rng.choice(sorted(self._admins))
             client = Client(self._admins[node], timeout=REQUEST_TIMEOUT_S)
-            ask = self._add if len(self._ledger.there) < self._most else self._remove
+            ask = self._add if len(self._ledger.there) < self._max else self._remove
             try:
                 ask(client, rng.randint(1, BATCH_MAX))
                 over.wait(PAUSE_S)

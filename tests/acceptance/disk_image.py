@@ -64,7 +64,7 @@ class DiskImage:
             while ballast.write(bytes(BALLAST_BYTES)):
                 pass
 
-    def make_room(self) -> None:
+    def free_space(self) -> None:
         self._ballast.unlink()
 
     def unmount(self) -> None:

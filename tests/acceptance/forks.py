@@ -39,7 +39,7 @@ class Fork:
         self._teller = teller
         self._arguments = arguments
         self._exit_code: int | None = None
-        self.pid = self._told(timeout_s=None)
+        self.pid = self._served_entries(timeout_s=None)
 
     def poll(self) -> int | None:
         with contextlib.suppress(subprocess.TimeoutExpired):
@@ -48,7 +48,7 @@ class Fork:
 
     def wait(self, timeout: float | None = None) -> int:
         if self._exit_code is None:
-            self._exit_code = self._told(timeout)
+            self._exit_code = self._served_entries(timeout)
             self._teller.close()
         return self._exit_code
 
@@ -57,7 +57,7 @@ class Fork:
             with contextlib.suppress(ProcessLookupError):  # it has exited, and the template has yet to report it
                 os.kill(self.pid, number)
 
-    def _told(self, timeout_s: float | None) -> int:
+    def _served_entries(self, timeout_s: float | None) -> int:
         self._teller.settimeout(timeout_s)
         try:
             (number,) = NUMBER.unpack(self._teller.recv(NUMBER.size))

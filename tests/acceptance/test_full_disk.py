@@ -50,7 +50,7 @@ def test_full_disk_stops_only_its_node(tmp_path: Path, role: str) -> None:
         assert scenario.cluster[victim].wait(timeout_s=PATIENCE_S) == 1
         assert_it_says_that_there_is_no_room(scenario, victim)
 
-        images[victim].make_room()
+        images[victim].free_space()
         started_s = scenario.cluster.start(victim)
         scenario.cluster.wait_ready(victim)
         present = scenario.agreed()

@@ -29,7 +29,7 @@ def run(request: pytest.FixtureRequest, caplog: pytest.LogCaptureFixture, monkey
     """Runs a test on each kind of event loop, and fails it if an error is logged."""
     new_loop = pytest.importorskip(request.param).new_event_loop
     # Otherwise each pause of the process delays the next line of a stream twenty times as long.
-    monkeypatch.setattr(watch, "EVERY_MAX_S", watch.EVERY_S)
+    monkeypatch.setattr(watch, "INTERVAL_MAX_S", watch.INTERVAL_S)
 
     def run(main: Callable[[], Awaitable[None]]) -> None:
         with asyncio.Runner(loop_factory=new_loop) as runner:

@@ -21,7 +21,7 @@ PATIENCE_S = 60
 
 @pytest.fixture(autouse=True)
 def _look_often(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watch, "EVERY_S", 0.01)
+    monkeypatch.setattr(watch, "INTERVAL_S", 0.01)
 
 
 async def look(answer: aiohttp.ClientResponse) -> tuple[list[Any], dict[str, Any]]:
@@ -83,7 +83,7 @@ def test_stopping_the_server_ends_open_streams() -> None:
 def test_a_slow_snapshot_does_not_silence_the_stream(monkeypatch: pytest.MonkeyPatch) -> None:
     """With this share, any snapshot counts as slow."""
     monkeypatch.setattr(watch, "CPU_SHARE_MAX", 1e-12)
-    monkeypatch.setattr(watch, "EVERY_MAX_S", 0.01)
+    monkeypatch.setattr(watch, "INTERVAL_MAX_S", 0.01)
 
     async def main() -> list[dict[str, Any]]:
         async with asyncio.timeout(PATIENCE_S), contextlib.aclosing(watch.Watch(FakeManager()).lines()) as lines:
@@ -109,8 +109,8 @@ def test_a_new_client_does_not_get_the_snapshot_of_one_that_left_long_ago() -> N
 
 def test_empty_lines_are_sent_while_the_next_snapshot_is_far_off(monkeypatch: pytest.MonkeyPatch) -> None:
     """The page treats a silent node as hung, and would reload all resources."""
-    monkeypatch.setattr(watch, "EVERY_S", 3600)
-    monkeypatch.setattr(watch, "EVERY_MAX_S", 3600)
+    monkeypatch.setattr(watch, "INTERVAL_S", 3600)
+    monkeypatch.setattr(watch, "INTERVAL_MAX_S", 3600)
     monkeypatch.setattr(watch, "KEEPALIVE_S", 0.01)
 
     async def main() -> list[dict[str, Any]]:

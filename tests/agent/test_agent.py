@@ -879,7 +879,7 @@ def test_drain_leaves_each_resource_unheld_only_briefly() -> None:
         cluster = AgentCluster()
         shared = Actor(opens_in_s=0.005)
         names = numbered(300)
-        cluster.add_node("a", shared, handoff_window=16, handoff_window_most=16)
+        cluster.add_node("a", shared, handoff_window=16, handoff_window_max=16)
         cluster.add(*names)
         await until(lambda: cluster.is_open(*names))
         cluster.add_node("b", shared)

@@ -292,12 +292,12 @@ class World:
         for _ in range(ROUNDS_MAX):
             if not self._one_round():
                 return
-        raise AssertionError(f"still moving after {ROUNDS_MAX} rounds: {self._under_way()}")
+        raise AssertionError(f"still moving after {ROUNDS_MAX} rounds: {self._in_progress()}")
 
     def _one_round(self) -> bool:
         before = self.state.digest
         for node in list(self.state.nodes.values()):
-            if node.lives and not self.lease_holds(self.process(node.name, node.incarnation)):
+            if node.is_alive and not self.lease_holds(self.process(node.name, node.incarnation)):
                 self.apply(Request(self.expire(node.name)))
         for process in self.running():
             self.apply(Request(self.release(process, self.to_close(process))))
@@ -327,5 +327,5 @@ class World:
                     tokens.append(claim.token)
         return tokens
 
-    def _under_way(self) -> list[Assignment]:
+    def _in_progress(self) -> list[Assignment]:
         return [a for a in self.state.assignments.values() if a.phase is not Phase.HELD]

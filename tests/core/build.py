@@ -244,7 +244,7 @@ class Cluster:
 
     def loads(self) -> dict[str, int]:
         """The weight on each node that is alive."""
-        return {name: self.state.index.load.get(name, 0) for name, node in self.state.nodes.items() if node.lives}
+        return {name: self.state.index.load.get(name, 0) for name, node in self.state.nodes.items() if node.is_alive}
 
     def counts(self) -> list[int]:
         """Return the number of resources on each node, in descending order."""
@@ -334,8 +334,8 @@ def rejected(outcome: Outcome) -> Reason | None:
 
 def begun(machine: Cluster) -> list[str]:
     """The resources that are moving from one holder to another."""
-    under_way = (Phase.RELEASING, Phase.OPENING)
-    return [a.resource for a in machine.state.assignments.values() if a.phase in under_way]
+    in_progress = (Phase.RELEASING, Phase.OPENING)
+    return [a.resource for a in machine.state.assignments.values() if a.phase in in_progress]
 
 
 def opening_at_b() -> Cluster:

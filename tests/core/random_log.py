@@ -214,8 +214,8 @@ class RandomLog:
 
     def _node(self) -> Node | None:
         nodes = [node for _, node in sorted(self.state.nodes.items())]
-        living = [node for node in nodes if node.lives]
-        some = living if living and self.random.random() < 0.9 else nodes
+        alive_nodes = [node for node in nodes if node.is_alive]
+        some = alive_nodes if alive_nodes and self.random.random() < 0.9 else nodes
         return self.random.choice(some) if some else None
 
     def _request_id(self) -> RequestId | None:

@@ -197,7 +197,7 @@ def test_states_are_swapped_in_place():
     shared, restored = machine().state, through_bytes(cluster("a", resources=["r9"]).state)
     before, after = shared.digest, restored.digest
 
-    shared.become(restored)
+    shared.swap_with(restored)
 
     assert (shared.digest, restored.digest) == (after, before)
     assert list(shared.records) == ["r9"]

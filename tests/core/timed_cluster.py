@@ -48,7 +48,7 @@ class TimedCluster(Cluster):
 
     def tell_time(self) -> None:
         for name, node in self.state.nodes.items():
-            if node.lives:
+            if node.is_alive:
                 self.apply(Renew(name, node.incarnation, node.count + 1, LEASE_TTL_MS, self.wall_ms))
 
     def even(self) -> None:

@@ -28,7 +28,7 @@ from pydrm.engine.links.frames import (
     decode_frame,
     encode_frame,
 )
-from pydrm.engine.outbox import true_already
+from pydrm.engine.outbox import durable_part
 from pydrm.engine.raft.raft import Raft
 from tests.engine.memory_disk import MemoryDisk
 
@@ -213,7 +213,7 @@ class Member:
 
     def _flush(self) -> None:
         for peer, frame in self.running.outbox:
-            early = true_already(frame, self.journal)
+            early = durable_part(frame, self.journal)
             if early is not frame:
                 self._held.append((peer, frame))
             if early is not None:
@@ -271,7 +271,7 @@ class World:
         self.members = {name: Member(self, name) for name in names}
         self.pairs = list(combinations(names, 2))
         self.ways = list(permutations(names, 2))
-        self.under_way: dict[tuple[str, str], deque[bytes]] = {way: deque() for way in self.ways}
+        self.in_progress: dict[tuple[str, str], deque[bytes]] = {way: deque() for way in self.ways}
         self.linked: set[tuple[str, str]] = set()
         self.stalled: dict[tuple[str, str] | str, float] = {}
         self.submitted = 0
@@ -300,7 +300,7 @@ class World:
             return
         self.linked.remove(pair)
         for here, there in (pair, pair[::-1]):
-            self.under_way[here, there].clear()
+            self.in_progress[here, there].clear()
             if self.members[here].raft is not None:
                 self.members[here].running.disconnected(there)
 
@@ -350,12 +350,12 @@ class World:
 
     def carry(self, here: str, there: str, frame: Frame) -> None:
         if (min(here, there), max(here, there)) in self.linked:
-            self.under_way[here, there].append(encode_frame(frame))
+            self.in_progress[here, there].append(encode_frame(frame))
 
     def deliver(self, here: str, there: str, most: int = 1_000_000) -> int:
         """Deliver the next messages in that direction. Return their number."""
         arrived = 0
-        queue = self.under_way[here, there]
+        queue = self.in_progress[here, there]
         while queue and arrived < most:
             self.members[there].receive(here, decode_frame(queue.popleft()))
             arrived += 1

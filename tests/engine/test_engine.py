@@ -52,7 +52,7 @@ from tests.engine.raw_peers import Addresses, RawPeer, hello
 from tests.waiting import PATIENCE_S, until
 
 LEASE_TTL_MS = 600_000
-_AGAIN_S = 0.2
+_RETRY_S = 0.2
 
 
 @pytest.fixture
@@ -95,7 +95,7 @@ class Member:
     def tick(self, now: float, status: RaftStatus) -> None:
         if self.bug is not None:
             raise self.bug
-        if status.leader is None or now - self._requested_at < _AGAIN_S:
+        if status.leader is None or now - self._requested_at < _RETRY_S:
             return
         self._requested_at = now
         if self._port.state.settings is None:
@@ -385,12 +385,12 @@ async def test_an_engine_that_does_not_run_is_unavailable(addresses: Addresses, 
     assert raised.value.stopped
 
     await node.engine.start()
-    under_way = asyncio.ensure_future(node.add("x"))
+    in_progress = asyncio.ensure_future(node.add("x"))
     await asyncio.sleep(0)
     await asyncio.gather(node.engine.stop(), node.engine.stop())
 
     with pytest.raises(Unavailable, match="was stopped; the outcome is unknown") as raised:
-        await under_way
+        await in_progress
     assert raised.value.stopped
     with pytest.raises(Unavailable, match="is not running"):
         await node.engine.read(digest)

@@ -11,7 +11,7 @@ import pytest
 
 from pydrm.engine.disk.journal import Journal, open_journal
 from pydrm.engine.links.frames import Append, Forward, Frame, NextIndex, Vote
-from pydrm.engine.outbox import Outbox, true_already
+from pydrm.engine.outbox import Outbox, durable_part
 from tests.engine.loops import on_a_loop
 from tests.engine.memory_disk import MemoryDisk
 
@@ -140,16 +140,16 @@ def test_durable_part_is_sent_without_waiting():
     append = Append(term=1, commit_index=0, previous_index=1, previous_term=1, entries=())
 
     scenario.journal.setCurrentTerm(1, "b")
-    in_a_new_term = true_already(append, scenario.journal)
+    in_a_new_term = durable_part(append, scenario.journal)
     scenario.write()
     scenario.record()
     scenario.write()
     scenario.record()
 
     assert in_a_new_term is None
-    assert true_already(append, scenario.journal) is append
-    assert true_already(NextIndex(1, 3, False, True), scenario.journal) == NextIndex(1, 2, False, True)
-    assert true_already(Vote(1), scenario.journal) is None
+    assert durable_part(append, scenario.journal) is append
+    assert durable_part(NextIndex(1, 3, False, True), scenario.journal) == NextIndex(1, 2, False, True)
+    assert durable_part(Vote(1), scenario.journal) is None
 
 
 def test_truncated_log_is_durable_up_to_the_truncation_point():
@@ -158,13 +158,13 @@ def test_truncated_log_is_durable_up_to_the_truncation_point():
     for _ in range(3):
         scenario.record()
     scenario.write()
-    under_way = scenario.journal.take_batch()
+    in_progress = scenario.journal.take_batch()
 
     scenario.journal.deleteEntriesFrom(1)
     scenario.record()
     scenario.record()
     before = scenario.journal.on_disk
-    scenario.journal.write(under_way)
+    scenario.journal.write(in_progress)
     scenario.journal.written()
     meanwhile = scenario.journal.on_disk
     scenario.write()
@@ -182,12 +182,12 @@ async def test_messages_queued_during_a_sync_are_sent_after_the_next_one():
         scenario.record()
         scenario.put(number)
 
-    under_way = len(scenario.disk.waiting)
+    in_progress = len(scenario.disk.waiting)
     await scenario.disk.catches_up()
     after_first = list(scenario.left)
     await scenario.disk.catches_up()
 
-    assert under_way == 1
+    assert in_progress == 1
     assert after_first == [("b", 1, 1)]
     assert scenario.left == [("b", 1, 1), ("b", 2, 4), ("b", 3, 4), ("b", 4, 4)]
     assert (scenario.disk.waiting, scenario.syncs) == ([], 2)

@@ -163,7 +163,7 @@ def test_budgeted_poller_does_not_use_the_watermark(
 ) -> None:
     """Others raise the node's watermark meanwhile. If the node then died, the next holder would leave this poll out."""
     monkeypatch.setattr(poller_module, "CLAIMED_FROM_S", 0.3)
-    monkeypatch.setattr(poller_module, "LATE_PART", 0.8)
+    monkeypatch.setattr(poller_module, "LATE_FRACTION", 0.8)
 
     async def scenario() -> None:
         async with site() as at:

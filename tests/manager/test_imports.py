@@ -56,7 +56,7 @@ def test_standby_web_worker_preloads_kinds() -> None:
         "async def wait():",
         "    first, second = (Workers('c', 'a', Path(directory)) for _ in range(2))",
         "    await first.until_turn(lambda: None)",
-        "    turn = asyncio.create_task(second.until_turn(drm._kinds.make_all))",
+        "    turn = asyncio.create_task(second.until_turn(drm._kinds.instantiate_all))",
         "    while 'pydrm.sources.http.origin' not in sys.modules: await asyncio.sleep(0.01)",
         "    first.leave()",
         "    await turn",

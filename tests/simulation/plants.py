@@ -22,7 +22,7 @@ from pydrm.agent.leader.leases import LeaseWatch
 from pydrm.agent.lease import fence
 from pydrm.agent.lease import watchdog as lease_end
 from pydrm.agent.lease.fence import Fence
-from pydrm.agent.lease.lease import LeaseKeeper
+from pydrm.agent.lease.lease import LeaseRenewer
 from pydrm.agent.lease.watchdog import Watchdog
 from pydrm.agent.supervisor import Supervisor
 from pydrm.core import machine
@@ -59,7 +59,7 @@ from pydrm.sources import diff as comparison
 from pydrm.sources.diff import compare
 from pydrm.sources.entries import SourceEntries
 from pydrm.sources.sync import SourceSync
-from pydrm.testing.simulation.host import _Looking
+from pydrm.testing.simulation.host import _PeriodicCalls
 from pydrm.testing.simulation.listing import SimListing
 
 __all__ = ["PLANTS", "Plant", "empty_voter_counts", "expire_waits_in_a_queue", "request_ids_restart"]
@@ -81,7 +81,7 @@ def lease_from_the_time_of_apply(patch: pytest.MonkeyPatch) -> None:
 
 def lease_from_the_time_of_the_retry(patch: pytest.MonkeyPatch) -> None:
     """Send a renewal that is not applied yet again under its old count, and count the lease from the later time."""
-    due = LeaseKeeper.due
+    due = LeaseRenewer.due
 
     def again(self, now, state, **circumstances):
         command = due(self, now, state, **circumstances)
@@ -92,7 +92,7 @@ def lease_from_the_time_of_the_retry(patch: pytest.MonkeyPatch) -> None:
         self._count -= 1
         return replace(command, count=command.count - 1)
 
-    patch.setattr(LeaseKeeper, "due", again)
+    patch.setattr(LeaseRenewer, "due", again)
 
 
 def expire_without_compare(patch: pytest.MonkeyPatch) -> None:
@@ -133,7 +133,7 @@ def leader_counts_unsynced_entries(patch: pytest.MonkeyPatch) -> None:
 
 def acknowledgement_overtakes_the_disk(patch: pytest.MonkeyPatch) -> None:
     """Send each message immediately, even if it depends on unsynced data."""
-    patch.setattr(outbox, "true_already", lambda frame, journal: frame)
+    patch.setattr(outbox, "durable_part", lambda frame, journal: frame)
 
 
 def release_is_cancelled(patch: pytest.MonkeyPatch) -> None:
@@ -181,15 +181,15 @@ def handle_is_noted_once_it_is_open(patch: pytest.MonkeyPatch) -> None:
 
 def lease_ends_on_the_engines_thread(patch: pytest.MonkeyPatch) -> None:
     """Fence on the engine's thread, so that a stall of that thread also keeps connections open."""
-    go_on = _Looking._go_on
+    go_on = _PeriodicCalls._resume
 
     def unless_held_up(self):
         if self._host.aside.held_up and not self._host.paused:
-            self._host.scheduler.call_later(0.1, self._go_on)
+            self._host.scheduler.call_later(0.1, self._resume)
         else:
             go_on(self)
 
-    patch.setattr(_Looking, "_go_on", unless_held_up)
+    patch.setattr(_PeriodicCalls, "_resume", unless_held_up)
 
 
 def requests_are_not_deduplicated(patch: pytest.MonkeyPatch) -> None:
@@ -227,7 +227,7 @@ def empty_voter_counts(patch: pytest.MonkeyPatch) -> None:
     """Let a voter that has lost its disk vote as if it were the former one."""
     patch.setattr("pydrm.engine.links.transport.rejection_reason", lambda *_: "")
     patch.setattr("pydrm.engine.membership.raft_member.rejection_reason", lambda *_: "")
-    patch.setattr(Raft, "set_impostors", lambda self, peers: None)
+    patch.setattr(Raft, "set_replaced_voters", lambda self, peers: None)
 
     def forget_the_replica_id(mine, heard):
         formed = [hello for hello in heard.values() if hello.cluster_id]
@@ -241,16 +241,16 @@ def empty_voter_counts(patch: pytest.MonkeyPatch) -> None:
 
 def core_campaigns_on_its_own_timer(patch: pytest.MonkeyPatch) -> None:
     """Postpone the core's election by one reading of the clock and let it decide by the next, also in a replay."""
-    tick = Elections.tick_without_standing
+    tick = Elections.tick_without_campaigning
 
     def racing(self):
-        if self._name not in self._peers.voters or self.wins_alone:
+        if self._name not in self._peers.voters or self.is_sole_candidate:
             return tick(self)
         if (now := self._clock.now()) > self._core.election_due_at:
             self._core.election_due_at = now + self._core.new_election_timeout()
         return self._core.tick()
 
-    patch.setattr(Elections, "tick_without_standing", racing)
+    patch.setattr(Elections, "tick_without_campaigning", racing)
     patch.setattr(RaftMember, "knows_voters", True)  # without links the core would not stand
 
 
@@ -262,11 +262,11 @@ def links_outlive_a_snapshot(patch: pytest.MonkeyPatch) -> None:
         with pytest.MonkeyPatch.context() as meanwhile:
             if self.raft is not None and applied > self.raft.applied:
                 meanwhile.setattr(self._transport, "announce", lambda: None)
-                meanwhile.setattr(self._transport, "link_anew", lambda peer: None)
+                meanwhile.setattr(self._transport, "relink", lambda peer: None)
             start_raft(self, applied)
 
     patch.setattr(RaftMember, "start_raft", unchecked)
-    patch.setattr(Raft, "set_impostors", lambda self, peers: None)
+    patch.setattr(Raft, "set_replaced_voters", lambda self, peers: None)
 
 
 def pre_votes_omit_the_commit_index(patch: pytest.MonkeyPatch) -> None:
@@ -334,7 +334,7 @@ def waiting_deliveries_are_overtaken(patch: pytest.MonkeyPatch) -> None:
 
 def ordered_deliveries_are_concurrent(patch: pytest.MonkeyPatch) -> None:
     """Send several events of an ordered webhook at the same time."""
-    patch.setattr(Dispatcher, "_most", property(lambda self: 1 if self._failing_since is not None else 16))
+    patch.setattr(Dispatcher, "_max", property(lambda self: 1 if self._failing_since is not None else 16))
 
 
 def former_holder_of_a_source_writes(patch: pytest.MonkeyPatch) -> None:
@@ -344,7 +344,7 @@ def former_holder_of_a_source_writes(patch: pytest.MonkeyPatch) -> None:
     Three more guards are disabled: a former holder is cancelled at lease expiry, it checks its hold before writing, and
     its requests belong to an ended incarnation.
     """
-    agree, forget = SourceSync._agree, SourceSync._forget
+    agree, forget = SourceSync._sync_once, SourceSync._forget
 
     async def uncancelled(self):
         await asyncio.shield(asyncio.ensure_future(agree(self)))
@@ -370,7 +370,7 @@ def former_holder_of_a_source_writes(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(decide_resources, "_owner", anybody)
     patch.setattr(machine, "_cached_response", of_any_incarnation)
     patch.setattr(SourceSync, "_propose", whatever_the_hold)
-    patch.setattr(SourceSync, "_agree", uncancelled)
+    patch.setattr(SourceSync, "_sync_once", uncancelled)
     patch.setattr(SourceSync, "_forget", forget_if_held)
 
 
@@ -386,7 +386,9 @@ def _credulous(source, entries, options, state, baseline):
 def failed_fetch_counts_as_empty(patch: pytest.MonkeyPatch) -> None:
     """Treat any fetch failure as an empty list, and accept it."""
     patch.setattr("pydrm.sources.sync.compare", _credulous)
-    patch.setattr(SimListing, "_told", lambda self: [{"id": id, "version": since} for id, since in self.now().items()])
+    patch.setattr(
+        SimListing, "_served_entries", lambda self: [{"id": id, "version": since} for id, since in self.now().items()]
+    )
     ask = SimListing.ask
 
     async def never_failing(self, known):
@@ -508,7 +510,7 @@ def broken_watch_counts_as_an_exit(patch: pytest.MonkeyPatch) -> None:
 def sources_are_rebalanced(patch: pytest.MonkeyPatch) -> None:
     """Rebalance sources like other resources, any number of times."""
     patch.setattr("pydrm.core.decide.placement.rebalance.is_exempt", lambda state, needs: False)
-    patch.setattr("pydrm.core.decide.placement.rebalance.shunned", lambda state, resource: [])
+    patch.setattr("pydrm.core.decide.placement.rebalance.former_holders", lambda state, resource: [])
 
 
 def first_list_discards_checkpoints(patch: pytest.MonkeyPatch) -> None:

@@ -107,9 +107,9 @@ def test_takeover_waits_for_the_lease_without_a_notice(fault: str):
     getattr(cluster, fault, cluster.kill)(name)
     cluster.run(TTL_S / 2)
 
-    assert seen.nodes[name].lives
+    assert seen.nodes[name].is_alive
     cluster.run(TTL_S)
-    assert not seen.nodes[name].lives
+    assert not seen.nodes[name].is_alive
     assert cluster.verify() == []
 
 

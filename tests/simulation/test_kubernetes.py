@@ -399,7 +399,7 @@ def test_state_is_not_discarded_for_an_unlisted_leader(
     assert ({node.member_name for node in cluster.nodes.values()} == members) == has_rule
     if has_rule:
         assert problem(cluster, "p1").endswith("The wait ends when it stops")
-        for listener in cluster._squatters.values():
+        for listener in cluster._foreign_listeners.values():
             listener.close()
         assert_intact(cluster)
 

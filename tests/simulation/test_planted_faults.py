@@ -57,7 +57,7 @@ class Guard:
 
 
 def without_only_news(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(guards, "only_news", lambda log, message, commit_index: (message, None))
+    patch.setattr(guards, "drop_known_entries", lambda log, message, commit_index: (message, None))
 
 
 def a_leader_dies_while_it_sends_again() -> list[str]:

@@ -475,7 +475,7 @@ def test_init_waits_for_the_longer_lease_of_the_cluster_that_it_discards():
 
 
 def promises_are_not_exclusive(patch: pytest.MonkeyPatch) -> None:
-    make, carry_out = discovery.Discovery._make_promise, discovery.Discovery._carry_out
+    make, carry_out = discovery.Discovery._make_promise, discovery.Discovery._execute
 
     def promise_again(self, spec):
         self._promised = None
@@ -486,7 +486,7 @@ def promises_are_not_exclusive(patch: pytest.MonkeyPatch) -> None:
         return await request(self, address, spec, commit=commit)
 
     patch.setattr(discovery.Discovery, "_make_promise", promise_again)
-    patch.setattr(discovery.Discovery, "_carry_out", lambda self, one: promise_again(self, one) or carry_out(self, one))
+    patch.setattr(discovery.Discovery, "_execute", lambda self, one: promise_again(self, one) or carry_out(self, one))
     patch.setattr(discovery.Discovery, "request", commit_late)
 
 

@@ -366,7 +366,7 @@ def test_premature_raise_would_stop_old_nodes_with_an_error(monkeypatch: pytest.
 
 def raise_too_early(patch: pytest.MonkeyPatch) -> None:
     """Make nodes of the next version assume that all nodes run it and always have."""
-    patch.setattr(module("agent.leader.upgrade"), "raisable", lambda state: PROTOCOL + 1)
+    patch.setattr(module("agent.leader.upgrade"), "upgrade_target", lambda state: PROTOCOL + 1)
     patch.setattr(module("agent.leader.upgrade"), "seen_since", lambda *_: True)
 
 
@@ -375,8 +375,8 @@ def take_any_raise(patch: pytest.MonkeyPatch, table: dict[Any, Any], command: ty
     decide = table[command].decider
 
     def blind(state: Any, raising: Any) -> Any:
-        able = {name: replace(node, protocol=raising.to) for name, node in state.nodes.items()}
-        return decide(SimpleNamespace(settings=state.settings, nodes=able), raising)
+        eligible = {name: replace(node, protocol=raising.to) for name, node in state.nodes.items()}
+        return decide(SimpleNamespace(settings=state.settings, nodes=eligible), raising)
 
     patch.setitem(table, command, table[command]._replace(decider=blind))
 

@@ -62,7 +62,7 @@ def test_thread_exits_after_shutdown() -> None:
 def test_node_works_and_warns_once_while_the_default_executor_is_full(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(slow_calls, "LOOK_S", 0.02)
+    monkeypatch.setattr(slow_calls, "CHECK_INTERVAL_S", 0.02)
     (listed := tmp_path / "list.json").write_text('[{"id": "feed", "kind": "idle"}]')
     unlocked = threading.Event()
 

@@ -3,8 +3,8 @@ Treats the application's own code as one more third party, since hooks and handl
 
     Rule 1.  A resource is affected if its last failure arose in a hook or callback, or in a custom handler, where the
              origin is unknown. The replicated state says so, whichever node saw the failure.
-    Rule 2.  The outage is over once an affected resource has worked for `WORKS_S`. Its node then retries those that it
-             holds, and ends the quarantines.
+    Rule 2.  The outage is over once an affected resource has worked for `RECOVERY_CONFIRM_S`. Its node then retries
+             those that it holds, and ends the quarantines.
     Rule 3.  A connection that was dropped and soon reopened by the same holder shows nothing about an outage.
 """
 
@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from pydrm.agent.budgets.outages import NEXT_S, WORKS_S, end_quarantines, paced
+from pydrm.agent.budgets.outages import RECOVERY_CONFIRM_S, RECOVERY_INTERVAL_S, end_quarantines, paced
 from pydrm.agent.cluster import Cluster
 from pydrm.agent.handles.handle import Handle
 from pydrm.agent.handles.kind import Kinds
@@ -34,34 +34,34 @@ class AppOutage:
         self._kinds = kinds
         self._clock = clock
         self._handles = handles
-        self._works_since: dict[Handle, float] = {}
+        self._healthy_since: dict[Handle, float] = {}
         self._any = asyncio.Event()
         self._next_at = float("-inf")
 
     def record(self, handle: Handle) -> None:
         """Record that the status of *handle* has changed."""
         if not handle.works:
-            self._works_since.pop(handle, None)
+            self._healthy_since.pop(handle, None)
             return
         failing = self._cluster.state.failing.get(handle.key[0])
         if failing is None or self._clock.now() < self._next_at or not self._is_affected(failing.resource):
             return
         if handle.errors is None or self._clock.wall() - failing.since_ms / 1000 >= STABLE_S:
-            self._works_since.setdefault(handle, self._clock.now())
+            self._healthy_since.setdefault(handle, self._clock.now())
             self._any.set()
 
     async def run(self) -> None:
         """Trigger retries after outages, until cancelled."""
         while True:
-            if not self._works_since:
+            if not self._healthy_since:
                 self._any.clear()
                 await self._any.wait()
-            await self._clock.sleep(WORKS_S / 4)
+            await self._clock.sleep(RECOVERY_CONFIRM_S / 4)
             now = self._clock.now()
-            due = [handle for handle, since in self._works_since.items() if now - since >= WORKS_S]
+            due = [handle for handle, since in self._healthy_since.items() if now - since >= RECOVERY_CONFIRM_S]
             for handle in due:
-                del self._works_since[handle]
-            if any(handle.valid and handle.works_since is not None for handle in due):
+                del self._healthy_since[handle]
+            if any(handle.valid and handle.healthy_since is not None for handle in due):
                 await self._end()
 
     async def _end(self) -> None:
@@ -69,8 +69,8 @@ class AppOutage:
         # A recovery that nobody waits for must not delay the next one.
         if not waiting and not any(map(self._is_affected, list(self._cluster.state.quarantined))):
             return
-        self._next_at = self._clock.now() + NEXT_S
-        self._works_since.clear()
+        self._next_at = self._clock.now() + RECOVERY_INTERVAL_S
+        self._healthy_since.clear()
         async for handle in paced(waiting, self._clock):
             if _waits(handle):
                 handle.reconnect(replaces=False)

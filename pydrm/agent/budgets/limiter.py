@@ -48,7 +48,7 @@ from pydrm.agent.budgets.queues import (
 from pydrm.agent.budgets.reconnect_spread import ReconnectSpread
 from pydrm.agent.budgets.shares import Shares, TokenBucket
 from pydrm.agent.budgets.wait_notice import Detailed, WaitNotice
-from pydrm.agent.budgets.widening import WIDE_S, Widening
+from pydrm.agent.budgets.widening import ESCALATED_COOLDOWN_S, Widening
 from pydrm.agent.cluster import Cluster
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.core.commands.budgets import Take
@@ -68,7 +68,7 @@ PERMIT_KEPT_S = 1.0
 logger = get_logger("pydrm.agent.budgets")
 
 # Rate-limited handles rejoin the queue this long before the cooldown ends, so that they don't all connect at once.
-_BEFORE_THE_END_S = 0.2
+_REQUEUE_LEAD_S = 0.2
 
 # A template variable whose value comes from the resource's definition.
 _OWN_VALUE = re.compile(r"(?<!\{)\{(?!env:|file:|node\}|token\})[^{}]+\}")
@@ -91,7 +91,7 @@ class Gate(msgspec.Struct, eq=False):
         untried: Whether it has yet to succeed. False for a webhook or a moved poll, which open without a request.
         rejections: The number of consecutive rate-limit responses without a delay, while other resources were open.
         inside: Whether the handle may have an open connection.
-        gives_back: Whether the next attempt is too far off for the handle to keep its permit.
+        returns_permit: Whether the next attempt is too far off for the handle to keep its permit.
         overlaps: Whether the handle may connect while the previous holder is still connected.
         only_requests: Whether the resource only sends requests, so that a cooldown stops the previous holder too.
         former: Completes when the previous holder has closed the resource; None if there is no need to wait.
@@ -113,7 +113,7 @@ class Gate(msgspec.Struct, eq=False):
     untried: bool = True
     rejections: int = 0
     inside: bool = False
-    gives_back: bool = False
+    returns_permit: bool = False
     overlaps: bool = False
     only_requests: bool = False
     former: asyncio.Future[None] | None = None
@@ -138,7 +138,7 @@ class Gate(msgspec.Struct, eq=False):
             on_wait: Called with a human-readable reason if the wait is long.
             on_ready: Called when the handle is waiting only for the previous holder.
         """
-        self.gives_back = False
+        self.returns_permit = False
         await self._limiter.enter(self, on_wait, on_ready)
         self.inside = True
         self._limiter.permits.count_if_open(self)
@@ -167,17 +167,17 @@ class Gate(msgspec.Struct, eq=False):
             if self.cooldown_key:
                 self._limiter.reconnects.record(self.cooldown_key)
         self.inside = False
-        self.gives_back = delay is None or delay > PERMIT_KEPT_S
+        self.returns_permit = delay is None or delay > PERMIT_KEPT_S
         self._limiter.left(self)
         return delay
 
-    def works_again(self) -> asyncio.Future[None] | None:
+    def recovered_future(self) -> asyncio.Future[None] | None:
         """
         Return a future that completes when the third party recovers, for a handle that has failed.
 
         Return None if other resources at the third party are open, since the failure is then specific to this one.
         """
-        return self._limiter.works_again(self)
+        return self._limiter.recovered_future(self)
 
     @property
     def wide(self) -> str:
@@ -371,18 +371,18 @@ class Limiter:
     async def enter(self, gate: Gate, on_wait: Callable[[str], None], on_ready: Callable[[], None]) -> None:
         """See `Gate.enter`."""
         if gate.former is not None and gate.only_requests and gate.in_cooldown:
-            await self._until_holder(gate, on_ready)
+            await self._wait_until_holder(gate, on_ready)
         elif gate.former is not None:
-            await self._until_turn(gate, on_wait, takes_permit=False)
+            await self._wait_for_admission(gate, on_wait, takes_permit=False)
             if gate.overlaps and await self._take_permit(gate):
                 return
-            await self._until_holder(gate, on_ready)
+            await self._wait_until_holder(gate, on_ready)
             if await self._take_permit(gate):
                 return
         if self._may_wait_for(gate.group) or any(map(self._may_wait_for, gate.cooldowns)):
-            await self._until_turn(gate, on_wait, takes_permit=True)
+            await self._wait_for_admission(gate, on_wait, takes_permit=True)
 
-    async def _until_holder(self, gate: Gate, on_ready: Callable[[], None]) -> None:
+    async def _wait_until_holder(self, gate: Gate, on_ready: Callable[[], None]) -> None:
         """Report that *gate* is ready, and wait until the previous holder has closed the resource."""
         if gate.former is not None:
             on_ready()
@@ -409,7 +409,7 @@ class Limiter:
             return False
         return granted is not None and gate.token in granted
 
-    async def _until_turn(self, gate: Gate, on_wait: Callable[[str], None], *, takes_permit: bool) -> None:
+    async def _wait_for_admission(self, gate: Gate, on_wait: Callable[[str], None], *, takes_permit: bool) -> None:
         """Wait until *gate* has passed every queue that applies to it."""
         wait_in_queue = partial(self._wait_in_queue, gate, on_wait=on_wait, takes_permit=takes_permit)
         if gate.cooldown_key == gate.group and not gate.scope:
@@ -419,12 +419,12 @@ class Limiter:
         while not may_connect:
             if self._host_is_in_cooldown(gate):
                 # Let other handles in the group use the permit in the meantime.
-                gate.gives_back = True
+                gate.returns_permit = True
                 self.left(gate)
             for name in gate.cooldowns:
                 if name and name != gate.group:
                     await wait_in_queue(name, self._queues_in_cooldown, self._cooldown_state)
-            gate.gives_back = False
+            gate.returns_permit = False
             may_connect = not gate.group or await wait_in_queue(gate.group, self._queues, self.permits.state_of)
             may_connect = may_connect and not self._host_is_in_cooldown(gate)
 
@@ -491,8 +491,8 @@ class Limiter:
             if not before or gate.cooldown_key not in self._working:
                 self._outages.record(gate.cooldown_key, works=gate.works, responds=gate.responds)
 
-    def works_again(self, gate: Gate) -> asyncio.Future[None] | None:
-        """See `Gate.works_again`."""
+    def recovered_future(self, gate: Gate) -> asyncio.Future[None] | None:
+        """See `Gate.recovered_future`."""
         if not gate.cooldown_key or self._working[gate.cooldown_key]:
             return None
         return self._outages.wait(gate.cooldown_key, gate.token)
@@ -573,7 +573,7 @@ class Limiter:
         """Return the permit of *gate* to the cluster if the next attempt is too far off to keep it."""
         assignment = self._cluster.state.assignments.get(gate.key)
         if assignment is not None:
-            self.permits.give_back_unused(assignment)
+            self.permits.return_unused(assignment)
 
     def in_cooldown(self, group: str) -> bool:
         """Return whether *group* is in a cooldown."""
@@ -596,10 +596,10 @@ class Limiter:
         # Responses during a wide cooldown don't extend it, or the resources that wait for it might never get a turn.
         if gate.wide and not self.in_cooldown(gate.wide) and self.widening.rejected(host, gate.scope):
             reason = f"{reason} (several groups or resources are rate limited, and none succeeds)"
-            self.cooldowns.begin(gate.wide, min(seconds or WIDE_S, WIDE_S), reason)
+            self.cooldowns.begin(gate.wide, min(seconds or ESCALATED_COOLDOWN_S, ESCALATED_COOLDOWN_S), reason)
         if seconds is not None:
             return seconds
-        return max(self.cooldowns.left_s(name) - _BEFORE_THE_END_S, _BEFORE_THE_END_S)
+        return max(self.cooldowns.left_s(name) - _REQUEUE_LEAD_S, _REQUEUE_LEAD_S)
 
 
 def has_own_credentials(resource: Resource) -> bool:

@@ -25,19 +25,19 @@ from pydrm.system.clock import Clock
 T = TypeVar("T")
 
 # An outage ends once a resource has stayed open for this long. Some servers accept a connection and close it at once.
-WORKS_S = 2.0
+RECOVERY_CONFIRM_S = 2.0
 
 # Retry this many resources at once and spread the rest over this time, because a server is slow just after starting.
-FEW = 10
+BURST = 10
 SPREAD_S = 5.0
 
 # The minimum time between two recoveries. A flapping third party must not get more connections than one that is down.
-NEXT_S = 60.0
+RECOVERY_INTERVAL_S = 60.0
 
 _STEP_S = 0.05
 _THIRD_PARTIES_MAX = 10_000
-_RECORDS_A_TURN = 100
-_QUARANTINES_A_TURN = 16
+_RECORDS_PER_ITERATION = 100
+_QUARANTINES_PER_ITERATION = 16
 
 # Results are cached for this long, because thousands of resources may be rejected at once.
 _CACHE_S = 1.0
@@ -48,7 +48,7 @@ _SCAN_MAX = 20_000
 
 # When a large provider is down, thousands of hosts fail at once, and scanning nonstop would cost the node its lease.
 # Scans are therefore limited to 10% of the loop's time, in bursts of up to 50 ms.
-_SCAN_SHARE = 0.1
+_SCAN_FRACTION = 0.1
 _AHEAD_S = 0.5
 
 
@@ -63,7 +63,7 @@ class Outages:
         self._clock = clock
         self._third_party_of = third_party_of
         self._waiting: dict[str, dict[int, asyncio.Future[None]]] = {}
-        self._works_since: dict[str, float] = {}
+        self._healthy_since: dict[str, float] = {}
         self._ended_at: dict[str, float] = {}
         self._any = asyncio.Event()
         self._tasks: asyncio.TaskGroup | None = None
@@ -91,11 +91,11 @@ class Outages:
         *responds* indicates that the third party is known to be healthy, beyond merely accepting a connection.
         """
         if not works:
-            self._works_since.pop(third_party, None)
+            self._healthy_since.pop(third_party, None)
         elif responds:
             self._over([third_party])
         elif third_party in self._waiting:
-            self._works_since[third_party] = self._clock.now()
+            self._healthy_since[third_party] = self._clock.now()
             self._any.set()
 
     async def run(self) -> None:
@@ -104,15 +104,15 @@ class Outages:
             while True:
                 await self._any.wait()
                 self._any.clear()
-                while self._works_since:
-                    await self._clock.sleep(WORKS_S / 4)
+                while self._healthy_since:
+                    await self._clock.sleep(RECOVERY_CONFIRM_S / 4)
                     now = self._clock.now()
-                    self._ended_at = {name: at for name, at in self._ended_at.items() if now - at < NEXT_S}
-                    work = [name for name, since in self._works_since.items() if now - since >= WORKS_S]
+                    self._ended_at = {name: at for name, at in self._ended_at.items() if now - at < RECOVERY_INTERVAL_S}
+                    work = [name for name, since in self._healthy_since.items() if now - since >= RECOVERY_CONFIRM_S]
                     over = frozenset(work).difference(self._ended_at)
                     self._over(over)
                     for third_party in work:
-                        del self._works_since[third_party]
+                        del self._healthy_since[third_party]
                     self._ended_at |= dict.fromkeys(over, now)
 
     def _over(self, third_parties: Iterable[str]) -> None:
@@ -123,10 +123,10 @@ class Outages:
 
     async def _end(self, third_parties: frozenset[str]) -> None:
         # Run concurrently, because hundreds of outages may end when a node's network comes back.
-        await asyncio.gather(*map(self._try_again, third_parties))
+        await asyncio.gather(*map(self._retry, third_parties))
         await end_quarantines(self._cluster, lambda definition: self._third_party_of(definition) in third_parties)
 
-    async def _try_again(self, third_party: str) -> None:
+    async def _retry(self, third_party: str) -> None:
         async for again in paced(list(self._waiting.pop(third_party, {}).values()), self._clock):
             if not again.done():
                 again.set_result(None)
@@ -134,9 +134,9 @@ class Outages:
 
 async def paced(waiting: Sequence[T], clock: Clock) -> AsyncIterator[T]:
     """Yield each of *waiting* when it is its turn to retry after an outage."""
-    a_step = max(1, round(len(waiting) * _STEP_S / SPREAD_S))
+    per_step = max(1, round(len(waiting) * _STEP_S / SPREAD_S))
     for number, one in enumerate(waiting):
-        if number >= FEW and number % a_step == 0:
+        if number >= BURST and number % per_step == 0:
             await clock.sleep(_STEP_S)
         yield one
 
@@ -145,16 +145,16 @@ async def end_quarantines(cluster: Cluster, is_affected: Callable[[Definition], 
     """End the quarantines of the resources that an outage has affected."""
     state = cluster.state
     ends = []
-    for looked_at, (resource, number) in enumerate(list(state.quarantined.items()), 1):
-        if looked_at % _RECORDS_A_TURN == 0:
+    for checked_at, (resource, number) in enumerate(list(state.quarantined.items()), 1):
+        if checked_at % _RECORDS_PER_ITERATION == 0:
             await asyncio.sleep(0)
         record = state.records.get(resource)
         if record is not None and is_affected(record.definition):
             ends.append(EndQuarantine(resource, number))
     # If this fails, the quarantines expire on their own.
     with contextlib.suppress(DrmError):
-        for begin in range(0, len(ends), _QUARANTINES_A_TURN):
-            batch = ends[begin : begin + _QUARANTINES_A_TURN]
+        for begin in range(0, len(ends), _QUARANTINES_PER_ITERATION):
+            batch = ends[begin : begin + _QUARANTINES_PER_ITERATION]
             await asyncio.gather(*(propose_once(cluster, end) for end in batch))
 
 
@@ -173,7 +173,7 @@ class HostHealth:
         self._clock = clock
         self._third_party_of = third_party_of
         self._cache: dict[str, tuple[float, str]] = {}
-        self._earned_at = float("-inf")  # when the scans so far are back within their share of the time
+        self._next_scan_at = float("-inf")  # when the scans so far are back within their share of the time
 
     def work(self, third_party: str, rejected: str) -> bool:
         """
@@ -183,9 +183,9 @@ class HostHealth:
         """
         now = self._clock.now()
         until, found = self._cache.get(third_party, (now, ""))
-        if self._earned_at < now + _AHEAD_S and (now >= until or found == rejected):
+        if self._next_scan_at < now + _AHEAD_S and (now >= until or found == rejected):
             found = self._open_at(third_party, rejected)
-            self._earned_at = max(self._earned_at, now) + (self._clock.now() - now) / _SCAN_SHARE
+            self._next_scan_at = max(self._next_scan_at, now) + (self._clock.now() - now) / _SCAN_FRACTION
             if len(self._cache) >= _CACHE_MAX:
                 self._cache.clear()
             self._cache[third_party] = (now + _CACHE_S, found)

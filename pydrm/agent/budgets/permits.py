@@ -39,7 +39,7 @@ class PermitUser(Protocol):
     token: int
     group: str
     inside: bool
-    gives_back: bool
+    returns_permit: bool
 
 
 class Permits:
@@ -91,7 +91,7 @@ class Permits:
         )
 
     async def run(self) -> None:
-        """Propose the changes queued by `give_back_unused` and `count_if_open`, until cancelled."""
+        """Propose the changes queued by `return_unused` and `count_if_open`, until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._returns.run(), name="pydrm permits returned")
             tasks.create_task(self._adoptions.run(), name="pydrm permits for open connections")
@@ -101,12 +101,12 @@ class Permits:
         self._returns.clear()
         self._adoptions.clear()
 
-    def give_back_unused(self, assignment: Assignment) -> None:
+    def return_unused(self, assignment: Assignment) -> None:
         """Release this node's permits for *assignment* that no handle can use."""
         for claim in assignment.holders():
             if claim.permit and (claim.node, claim.incarnation) == (self._node, self._incarnation()):
                 gate = self._gates.get(claim.token)
-                if gate is None or gate.gives_back:
+                if gate is None or gate.returns_permit:
                     self._returns.put(Return(*assignment.key, claim.token, claim.permitted))
 
     def count_if_open(self, gate: PermitUser) -> None:
@@ -132,12 +132,12 @@ class Permits:
             permits=state.index.permits.get(group, 0),
             in_cooldown=in_cooldown,
         )
-        room = self._room_here(group)
+        room = self._local_capacity(group)
         if room is None or seen.connections_left is None:
             return seen
         return replace(seen, connections_left=min(seen.connections_left, room))
 
-    def _room_here(self, group: str) -> int | None:
+    def _local_capacity(self, group: str) -> int | None:
         """
         Return how many permits to request under a per-node limit, or None if the group has no such limit.
 

@@ -45,7 +45,7 @@ _WAIT_SHOWN_S = 0.25
 
 # How long before connecting a handle requests its permit.
 _AHEAD_S = 0.1
-_AT_ONCE_MAX = 64
+_BATCH_MAX = 64
 
 _JITTER_MAX_S = 0.5
 
@@ -270,7 +270,7 @@ class GroupQueue:
 
     def _choose(self, state: GroupState | None) -> list[QueuedHandle]:
         """Remove and return the next handles from the queue. They may still need a permit."""
-        count, room = 1 if self._slow_start.runs else _AT_ONCE_MAX, _AT_ONCE_MAX
+        count, room = 1 if self._slow_start.runs else _BATCH_MAX, _BATCH_MAX
         if state is not None:
             if not state.budget.sessions_left:
                 return []
@@ -300,7 +300,7 @@ class GroupQueue:
 
     async def _admit(self, queued: QueuedHandle) -> None:
         """Admit one handle as soon as the rate allows it and the group isn't in a cooldown."""
-        while not _is_over(queued):
+        while not _has_ended(queued):
             state = self._state_of(self._group)
             if self._may_admit(state):
                 if state is not None and state.budget.connects_per_s:
@@ -338,12 +338,12 @@ def _pop(heap: list[QueuedHandle], count: int) -> list[QueuedHandle]:
     popped: list[QueuedHandle] = []
     while heap and len(popped) < count:
         queued = heapq.heappop(heap)
-        if not _is_over(queued):
+        if not _has_ended(queued):
             popped.append(queued)
     return popped
 
 
-def _is_over(queued: QueuedHandle) -> bool:
+def _has_ended(queued: QueuedHandle) -> bool:
     """Return whether *queued* has stopped waiting. If its third party is in a cooldown, evict it first."""
     if not queued.done.done() and queued.in_cooldown():
         queued.done.set_result(False)

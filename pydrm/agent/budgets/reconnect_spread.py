@@ -12,7 +12,7 @@ import msgspec
 
 from pydrm.system.clock import Random
 
-FEW = 10
+BURST = 10
 FEW_PART = 0.05
 WITHIN_S = 1.0
 SPREAD_S = 5.0
@@ -54,6 +54,6 @@ class ReconnectSpread:
         if series is None or series.is_over(now):
             if len(self._series) >= _THIRD_PARTIES_MAX:
                 self._series.clear()
-            series = self._series[third_party] = _Series(now, max(FEW, connections * FEW_PART))
+            series = self._series[third_party] = _Series(now, max(BURST, connections * FEW_PART))
         series.count += 1
         return self._random.random() * SPREAD_S if series.count > series.few else 0.0

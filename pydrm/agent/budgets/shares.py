@@ -27,9 +27,9 @@ _Steps = tuple[tuple[float, float], ...]
 _FOREVER = float("inf")
 
 # If two shares together lasted less than this fraction of lease_ttl, only the smaller one is kept.
-_SHORTEST = 0.05
+_INTERVAL_MIN = 0.05
 
-_NEARLY = 1 - 1e-9
+_ALMOST_ONE = 1 - 1e-9
 
 
 class Shares:
@@ -78,7 +78,7 @@ class Shares:
             return
         lease_ttl_s = state.lease_ttls_s()[1]
         if share > newest:
-            if len(before) > 1 and now - before[-2][0] < _SHORTEST * lease_ttl_s:
+            if len(before) > 1 and now - before[-2][0] < _INTERVAL_MIN * lease_ttl_s:
                 before[-1] = (now, before[-1][1])
             else:
                 before.append((now, newest))
@@ -114,7 +114,7 @@ class TokenBucket:
         if self._filled_at is not None:
             self._level = min(1.0, self._level + max(now - self._filled_at, 0.0) * rate_per_s)
         self._filled_at = now
-        if self._level >= _NEARLY:
+        if self._level >= _ALMOST_ONE:
             return 0.0
         return (1.0 - self._level) / rate_per_s if rate_per_s > 0 else float("inf")
 

@@ -37,7 +37,7 @@ class WaitNotice:
         self._cooldown = cooldown
         self._waited_s = 0.0
         self._before = self._shown = ""
-        self._look_after(COOLDOWN_SHOWN_S)
+        self._check_after(COOLDOWN_SHOWN_S)
 
     def end(self) -> None:
         """Restore the previous detail, unless the handler has set a new one."""
@@ -45,11 +45,11 @@ class WaitNotice:
         if self._shown and self._status.own_detail == self._shown:
             self._status.set_detail(self._before)
 
-    def _look_after(self, delay_s: float) -> None:
+    def _check_after(self, delay_s: float) -> None:
         self._waited_s += delay_s
-        self._timer = asyncio.get_running_loop().call_later(delay_s, self._look)
+        self._timer = asyncio.get_running_loop().call_later(delay_s, self._check)
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         reason = self._cooldown()
         if not reason and self._group and self._waited_s >= RATE_SHOWN_S:
             reason = f"waiting for the budget of {self._group}"
@@ -60,4 +60,4 @@ class WaitNotice:
                 f"{self._before}; {reason}" if self._before and self._before not in reason else reason
             )
             self._shown = self._status.own_detail
-        self._look_after(RATE_SHOWN_S)
+        self._check_after(RATE_SHOWN_S)

@@ -17,7 +17,7 @@ from __future__ import annotations
 import attrs
 
 SCOPES = 3
-WIDE_S = 5.0
+ESCALATED_COOLDOWN_S = 5.0
 
 _HOSTS_MAX = 10_000
 

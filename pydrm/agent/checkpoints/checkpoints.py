@@ -32,10 +32,10 @@ from pydrm.system.log import event, get_logger
 
 logger = get_logger("pydrm.agent.checkpoints")
 
-GATHER_S = 0.003
+BATCH_DELAY_S = 0.003
 
 # A batch is written as soon as this many checkpoints are pending.
-GATHERED_MIN = 64
+BATCHED_MIN = 64
 
 _Propose = Callable[[Callable[[], SaveCheckpoints | None]], Awaitable[CommandResponse | None]]
 
@@ -55,7 +55,7 @@ class _PendingCheckpoint(msgspec.Struct):
     from_s: float
     by_s: float
     waiters: list[Waiter]
-    under_way: bool = False
+    in_progress: bool = False
 
 
 class Checkpoints:
@@ -89,8 +89,8 @@ class Checkpoints:
         self.rising = RisingWatermark(node, incarnation, proposer, clock=clock, backoff=backoff)
         self._pending: dict[int, _PendingCheckpoint] = {}
         self._from_s: dict[int, float] = {}
-        self._parting: dict[int, bytes] = {}
-        self._gathered = 0
+        self._final_checkpoints: dict[int, bytes] = {}
+        self._batched = 0
         self._wakes_s = float("inf")
         self._woken = asyncio.Event()
 
@@ -141,19 +141,19 @@ class Checkpoints:
                 was already saved.
         """
         if parting:
-            self._parting[token] = value
+            self._final_checkpoints[token] = value
         now = self._clock.now()
         waiters = [waiter] if waiter is not None else []
         old = self._pending.get(token)
-        if old is not None and not old.under_way:
+        if old is not None and not old.in_progress:
             old.value, old.by_s = value, min(old.by_s, max(old.from_s, now) + patience_s)
             old.waiters += waiters
             self._wake(old.by_s)
             return
         from_s = self._from_s.get(token, 0.0)
         self._pending[token] = pending = _PendingCheckpoint(key, value, from_s, max(from_s, now) + patience_s, waiters)
-        self._gathered += from_s <= now
-        self._wake(0.0 if self._gathered >= GATHERED_MIN else pending.by_s)
+        self._batched += from_s <= now
+        self._wake(0.0 if self._batched >= BATCHED_MIN else pending.by_s)
 
     def unsaved(self, token: int) -> tuple[bytes, bool]:
         """
@@ -162,7 +162,7 @@ class Checkpoints:
         A checkpoint is final if the handler set it while shutting down. Otherwise the result is the unsaved checkpoint,
         or b"" if there is none.
         """
-        parting = self._parting.get(token)
+        parting = self._final_checkpoints.get(token)
         if parting is not None:
             return parting, True
         pending = self._pending.get(token)
@@ -171,7 +171,7 @@ class Checkpoints:
     def forget(self, token: int) -> None:
         """Discard the state for *token*, including any unsaved checkpoint."""
         self._from_s.pop(token, None)
-        self._parting.pop(token, None)
+        self._final_checkpoints.pop(token, None)
         pending = self._pending.pop(token, None)
         if pending is not None:
             self._fail(token, pending)
@@ -199,12 +199,12 @@ class Checkpoints:
         for token in [*self._pending]:
             self.forget(token)
         self._from_s.clear()
-        self._parting.clear()
+        self._final_checkpoints.clear()
         self.rising.clear()
 
     async def _gather(self) -> None:
         """Wait until a checkpoint reaches its deadline or enough are pending."""
-        while self._gathered < GATHERED_MIN:
+        while self._batched < BATCHED_MIN:
             self._woken.clear()
             self._wakes_s = min((pending.by_s for pending in self._pending.values()), default=float("inf"))
             wait_s = self._wakes_s - self._clock.now()
@@ -213,8 +213,8 @@ class Checkpoints:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(wait_s if self._pending else None):
                     await self._woken.wait()
-        await self._clock.sleep(GATHER_S)
-        self._gathered = 0
+        await self._clock.sleep(BATCH_DELAY_S)
+        self._batched = 0
 
     def _wake(self, by_s: float) -> None:
         if by_s < self._wakes_s:
@@ -231,7 +231,7 @@ class Checkpoints:
             saves = tuple(fitting(Save(*pending.key, token, pending.value) for token, pending in due))
             batch = {save.token: self._pending[save.token] for save in saves}
             for pending in batch.values():
-                pending.under_way = True
+                pending.in_progress = True
             return SaveCheckpoints(self._node, self._incarnation(), saves) if saves else None
 
         try:
@@ -268,7 +268,7 @@ class Checkpoints:
     def _not_saved(self, batch: dict[int, _PendingCheckpoint]) -> None:
         """Requeue *batch*, whose outcome is unknown. A newer checkpoint takes over the waiters."""
         for token, pending in batch.items():
-            pending.under_way = False
+            pending.in_progress = False
             newest = self._pending.get(token)
             if newest is None:
                 self._fail(token, pending)

@@ -42,7 +42,7 @@ class RisingWatermark:
         self._by_s = float("inf")
         self._woken = asyncio.Event()
         self._waiters: list[Waiter] = []
-        self._under_way: list[Waiter] = []
+        self._in_progress: list[Waiter] = []
 
     def raise_to(self, until_s: float, patience_s: float) -> Waiter:
         """
@@ -71,13 +71,13 @@ class RisingWatermark:
         """Propose watermarks until cancelled or until the node stops."""
         while True:
             await self._gather()
-            self._under_way, self._waiters = self._waiters, []
+            self._in_progress, self._waiters = self._waiters, []
             until_us, self._wanted_us, self._by_s = self._wanted_us, 0, float("inf")
             try:
                 raised = await self._raise(RaiseWatermark(self._node, self._incarnation(), until_us))
             except DrmError:
                 return
-            waiters, self._under_way = self._under_way, []
+            waiters, self._in_progress = self._in_progress, []
             if raised:
                 self._raised_us = max(self._raised_us, until_us)
                 resolve(waiters)
@@ -86,7 +86,7 @@ class RisingWatermark:
 
     def clear(self) -> None:
         """Fail all waiters and reset the watermark, because their incarnation has ended."""
-        fail([*self._under_way, *self._waiters], _OVER)
+        fail([*self._in_progress, *self._waiters], _OVER)
         self._waiters.clear()
         self._raised_us = self._wanted_us = 0
         self._by_s = float("inf")
@@ -100,7 +100,7 @@ class RisingWatermark:
 
     async def _raise(self, command: RaiseWatermark) -> bool:
         def while_awaited() -> RaiseWatermark | None:
-            return command if any(not waiter.done() for waiter in self._under_way) else None
+            return command if any(not waiter.done() for waiter in self._in_progress) else None
 
         response = await self._retrier.propose(while_awaited)
         return isinstance(response, Done) and command.incarnation == self._incarnation()

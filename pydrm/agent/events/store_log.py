@@ -30,16 +30,16 @@ class StoreLog:
     def applied(self, command: Command, outcome: Outcome, state: State) -> None:
         """Log the warnings for a request that was just applied. Don't call this while the Raft log is replayed."""
         if isinstance(command, Publish):
-            self._warn_of_drops(outcome.changes)
+            self._warn_about_drops(outcome.changes)
             # The check when adding misses a pattern with wildcards that crowds another webhook's topic.
             if isinstance(outcome.response, Done) and outcome.response.created > events.FANOUT_MAX:
-                self._warn_of_crowd(command.topic, state)
+                self._warn_about_fanout(command.topic, state)
         elif isinstance(command, AddResources):
             for topic in dict.fromkeys(topic for definition in command.definitions for topic in definition.topics):
                 if topic not in self._crowded and state.event_store.topics.exceeds(topic, events.FANOUT_MAX):
-                    self._warn_of_crowd(topic, state)
+                    self._warn_about_fanout(topic, state)
 
-    def _warn_of_drops(self, changes: Sequence[Change]) -> None:
+    def _warn_about_drops(self, changes: Sequence[Change]) -> None:
         overflows = [change.overflow for change in changes if isinstance(change, OverflowCounted) and change.reported]
         if overflows:
             named = ", ".join(f"{one.resource!r} ({one.dropped} so far)" for one in overflows[:_NAMED])
@@ -50,7 +50,7 @@ class StoreLog:
                 extra=event("webhook.dropped", node=self._node, resource=overflows[0].resource),
             )
 
-    def _warn_of_crowd(self, topic: str, state: State) -> None:
+    def _warn_about_fanout(self, topic: str, state: State) -> None:
         if topic not in self._crowded and len(self._crowded) < _TOPICS_MAX:
             self._crowded.add(topic)
             most = fanout_max(state)

@@ -34,7 +34,7 @@ def has_schedule(kind: str) -> bool:
     return kind in ("http_poll", "webhook")
 
 
-def only_waits(kind: str) -> bool:
+def is_connectionless(kind: str) -> bool:
     """Return whether resources of *kind* have no connection to replace, so that `reconnect` only ends their wait."""
     return has_schedule(kind) or kind.startswith("source.")
 

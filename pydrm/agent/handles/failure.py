@@ -232,15 +232,15 @@ RETRIED_CALLBACK = Policy(Step.SKIP, elsewhere=Step.WAIT, counts_app=False, stay
 class Decision:
     """
     Attributes:
-        least_s: The minimum wait before the next attempt.
-        is_timed: Whether *least_s* was requested, and so replaces the backoff.
+        min_s: The minimum wait before the next attempt.
+        is_timed: Whether *min_s* was requested, and so replaces the backoff.
         not_before_s: The part of the wait that `reconnect` must not shorten; see `EarlyAttempts.postpone`.
         counts: Whether the failure counts towards `give_up_after`, or towards a webhook's attempts.
         stays: The value for `Hold.stays`.
     """
 
     step: Step
-    least_s: float = 0.0
+    min_s: float = 0.0
     is_timed: bool = False
     not_before_s: float = 0.0
     counts: bool = False
@@ -248,14 +248,14 @@ class Decision:
 
     def wait_s(self, backoff: Callable[[], float]) -> float:
         """Return the seconds until the next attempt. *backoff* is only called if it applies."""
-        return self.least_s if self.is_timed else max(backoff(), self.least_s)
+        return self.min_s if self.is_timed else max(backoff(), self.min_s)
 
     def error(self, attempt: FailedAttempt) -> HandlerError:
         """Return the error with which a handler leaves this decision about *attempt* to its `Handle`."""
         if self.step in _ERRORS:
             return attempt.attach(_ERRORS[self.step](attempt.cause))
-        error = Temporary(attempt.cause, delay=self.least_s if self.is_timed else None)
-        return attrs.evolve(attempt, wait_s=self.least_s).attach(error)
+        error = Temporary(attempt.cause, delay=self.min_s if self.is_timed else None)
+        return attrs.evolve(attempt, wait_s=self.min_s).attach(error)
 
 
 def decide(
@@ -266,20 +266,20 @@ def decide(
     interval_s: float = 0.0,
     due_in_s: float = 0.0,
     failures: int = 0,
-    most_s: float = DOUBLED_MAX_S,
+    max_s: float = DOUBLED_MAX_S,
 ) -> Decision:
     """
     Choose what follows *attempt*.
 
     Args:
         cooldown_s: The result of `Hold.failed`.
-        interval_s, due_in_s, failures, most_s: With `Policy.keeps_interval`: the interval, the time until the next
+        interval_s, due_in_s, failures, max_s: With `Policy.keeps_interval`: the interval, the time until the next
             regular request, the number of earlier failures in a row, and the cap on the backoff after a rate limit
             without a delay.
     """
-    retry_after_s, least_s = attempt.retry_after_s or 0.0, attempt.wait_s or 0.0
+    retry_after_s, min_s = attempt.retry_after_s or 0.0, attempt.wait_s or 0.0
     if attempt.raised is Reconnect:
-        return Decision(Step.REOPEN, least_s, attempt.wait_s is not None, retry_after_s)
+        return Decision(Step.REOPEN, min_s, attempt.wait_s is not None, retry_after_s)
     step = Step.WAIT
     if attempt.raised is Permanent:
         step = policy.permanent
@@ -291,17 +291,17 @@ def decide(
         return Decision(step, not_before_s=retry_after_s, counts=step is Step.MOVE)
     delay_s = attempt.delay_s if attempt.delay_s is not None else cooldown_s or retry_after_s or None
     is_timed = delay_s is not None
-    least_s = least_s if delay_s is None else delay_s
+    min_s = min_s if delay_s is None else delay_s
     if policy.keeps_interval and not attempt.in_app and (attempt.is_rejection or attempt.retry_after_s is not None):
         # An error response must not make the next request earlier than usual.
-        least_s = max(least_s, interval_s, due_in_s)
+        min_s = max(min_s, interval_s, due_in_s)
         if attempt.retry_after_s == 0:
             # An overloaded server is failing, whereas a rate limit is no failure.
             is_timed = not attempt.is_overload
             doubled_s = max(interval_s, DOUBLED_MIN_S) * 2.0 ** min(failures, 32)
-            least_s = max(least_s, min(doubled_s, DOUBLED_MAX_S, most_s) if is_timed else 0.0)
+            min_s = max(min_s, min(doubled_s, DOUBLED_MAX_S, max_s) if is_timed else 0.0)
     counts = not is_timed and (policy.counts_app or not attempt.in_app)
-    return Decision(step, least_s, is_timed, retry_after_s, counts, is_timed or policy.stays(attempt))
+    return Decision(step, min_s, is_timed, retry_after_s, counts, is_timed or policy.stays(attempt))
 
 
 def delay_of(error: BaseException) -> float | None:

@@ -48,7 +48,7 @@ class Grouped(Protocol):
 
 
 @runtime_checkable
-class TalksToThirdParty(Protocol):
+class SharesCooldowns(Protocol):
     """A kind whose resources share cooldowns with all other resources that use the same third party."""
 
     def held_back_as(self, resource: Resource) -> str:
@@ -85,7 +85,7 @@ class Interfaces(NamedTuple):
     grouped: Grouped | None
     warning_source: EmitsWarnings | None
     subscriber: Subscriber | None
-    talking: TalksToThirdParty | None
+    talking: SharesCooldowns | None
     fields: frozenset[str]
 
 
@@ -218,11 +218,11 @@ class Kinds:
         if name in self._kinds or name in self._offered:
             raise ConfigurationError(f"{name!r} already has a handler", field="kind")
 
-    def unmade(self, names: Collection[str]) -> set[str]:
+    def uninstantiated(self, names: Collection[str]) -> set[str]:
         """Return the *names* that have a factory but haven't been instantiated yet. Thread-safe."""
         return {name for name in names if name in self._offered and name not in self._kinds}
 
-    def make_all(self) -> None:
+    def instantiate_all(self) -> None:
         """Instantiate all kinds that have a factory. Run this in a thread, since the imports take about 100 ms."""
         for name in [*self._offered]:
             self.get(name)
@@ -268,7 +268,7 @@ class Kinds:
             kind if isinstance(kind, Grouped) else None,
             kind if isinstance(kind, EmitsWarnings) else None,
             kind if isinstance(kind, Subscriber) else None,
-            kind if isinstance(kind, TalksToThirdParty) else None,
+            kind if isinstance(kind, SharesCooldowns) else None,
             kind.fields if isinstance(kind, Named) else frozenset(),
         )
         if self._kinds.get(name) is kind:

@@ -61,11 +61,11 @@ class RetrySchedule:
 
     __slots__ = (
         "_clock",
+        "_early_failures",
         "_failing_since",
         "_failures",
         "_gate",
         "_give_up_after",
-        "_relapses",
         "_short_lived",
         "_timer",
         "backoff",
@@ -82,12 +82,12 @@ class RetrySchedule:
         # The number of consecutive connections that the application dropped soon after they opened.
         self._short_lived = 0
         # The number of consecutive runs of a custom handler that raised within `SOON_S` and received no message.
-        self._relapses = 0
+        self._early_failures = 0
 
     @property
     def keeps_relapsing(self) -> bool:
         """Whether the handler keeps failing soon after `ready`."""
-        return self._relapses > 1
+        return self._early_failures > 1
 
     def after_error(
         self, status: HandleStatus, hold: Hold, error: BaseException
@@ -104,10 +104,10 @@ class RetrySchedule:
         logged = failure.exc_info(hold) if attempt.error is error else None
         hold.last_failure = attrs.evolve(attempt, cause=cause, error=None)
         hold.early.postpone(decision.not_before_s)
-        self._count_relapse(status, error, decision, hold)
+        self._count_early_failure(status, error, decision, hold)
         if decision.step is Step.REOPEN:
             return self._reconnects(status, cause, attempt.wait_s), None
-        status.blame(attempt)
+        status.invalid_field_hint(attempt)
         if decision.step is Step.STOP:
             self.stop_timer()
             status.report_failure(Condition.FAILED, cause)
@@ -117,7 +117,7 @@ class RetrySchedule:
             return delay_s, None
         # An explicit delay applies even if the third party recovers.
         gate = None if decision.is_timed else self._gate
-        return delay_s, attempt.sooner or (gate.works_again() if gate is not None else None)
+        return delay_s, attempt.sooner or (gate.recovered_future() if gate is not None else None)
 
     def after_restart(self, status: HandleStatus, hold: Hold, why: str) -> tuple[float, None]:
         """Like `after_error`, after the handler was stopped by `reconnect`. It has not failed."""
@@ -134,7 +134,7 @@ class RetrySchedule:
         async def until_progress() -> None:
             while not self._has_progressed(hold, opened_at):
                 await self._clock.sleep(1.0)
-            self._relapses = 0
+            self._early_failures = 0
             status.stalled("")
 
         cause = hold.last_failure.cause if hold.last_failure is not None else status.own_detail
@@ -217,7 +217,7 @@ class RetrySchedule:
             status.set_condition(Condition.OPENING, "closed because the lease was about to expire")
         return 0.0
 
-    def _count_relapse(self, status: HandleStatus, error: BaseException, decision: Decision, hold: Hold) -> None:
+    def _count_early_failure(self, status: HandleStatus, error: BaseException, decision: Decision, hold: Hold) -> None:
         """Count a run that failed soon after `ready`. It only affects the status, so it never delays a reconnect."""
         if status.opened_at is None:
             return
@@ -228,7 +228,9 @@ class RetrySchedule:
             or is_lost_connection(error)
             or error.args == (RETURNED,)
         )
-        self._relapses = 0 if is_routine or self._has_progressed(hold, status.opened_at) else self._relapses + 1
+        self._early_failures = (
+            0 if is_routine or self._has_progressed(hold, status.opened_at) else self._early_failures + 1
+        )
 
     def _has_progressed(self, hold: Hold, opened_at: float) -> bool:
         last_at = hold.meter.last_at

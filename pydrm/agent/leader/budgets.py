@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from math import ceil
 
-from pydrm.agent.leader.timers import Timetable
+from pydrm.agent.leader.timers import TimerQueue
 from pydrm.core.commands.budgets import EndHoldback, EndHour, HoldBack
 from pydrm.core.decide.timeline import Ages
 from pydrm.core.state.changes import BudgetChanged, BudgetDropped, Change
@@ -26,15 +26,15 @@ HOUR_S = 3600.0
 REPLACED_AFTER_S = 600.0
 LONG_S = 1200.0
 
-_AGAIN_S = 0.1
-_ENDS_AT_ONCE_MAX = 100
+_RETRY_S = 0.1
+_EXPIRY_BATCH_MAX = 100
 
 
 class BudgetWatch:
     def __init__(self) -> None:
-        self._ends: Timetable[EndHoldback | EndHour] = Timetable()
+        self._ends: TimerQueue[EndHoldback | EndHour] = TimerQueue()
         self._of: dict[str, dict[EndHoldback | EndHour, None]] = {}
-        self._replacements: Timetable[EndHoldback] = Timetable()
+        self._replacements: TimerQueue[EndHoldback] = TimerQueue()
 
     def record(self, change: Change, now: float) -> None:
         """Process a change applied at *now*. Only budget changes are relevant."""
@@ -61,14 +61,14 @@ class BudgetWatch:
 
     def due(self, now: float, leads_since: float | None) -> list[EndHoldback | EndHour]:
         """Return commands to end expired cooldowns and hours, if this node is the leader."""
-        return self._ends.due(now, _ENDS_AT_ONCE_MAX, _AGAIN_S) if leads_since is not None else []
+        return self._ends.due(now, _EXPIRY_BATCH_MAX, _RETRY_S) if leads_since is not None else []
 
     def replacements(self, now: float, node: Node | None, state: State) -> list[HoldBack]:
         """Return commands that replace long cooldowns with their remainder. *node* is this node, the leader."""
         if node is None:
             return []
         commands = []
-        for end in self._replacements.due(now, _ENDS_AT_ONCE_MAX, REPLACED_AFTER_S):
+        for end in self._replacements.due(now, _EXPIRY_BATCH_MAX, REPLACED_AFTER_S):
             left_s = self._ends.at(end) - now
             reasons = [
                 cooldown.reason for cooldown in state.budgets[end.group].cooldowns if cooldown.number == end.number

@@ -38,10 +38,10 @@ from pydrm.system.log import event, get_logger
 
 _log = get_logger("pydrm.agent.leading")
 
-_FORM_AGAIN_S = 0.5
-_END_RECOVERY_AGAIN_S = 0.5
+_FORM_RETRY_S = 0.5
+_END_RECOVERY_RETRY_S = 0.5
 _END_RECOVERY_LATER_S = 0.1
-_PLACE_AGAIN_S = 0.5
+_PLACE_RETRY_S = 0.5
 # A placement step is slow if applying it takes longer than this fraction of the lease TTL.
 _SLOW_STEP = 1 / 15
 
@@ -81,9 +81,9 @@ class LeaderDuties:
         self._leads = False
         self._form_at = float("-inf")
         self._end_recovery_at = float("-inf")
-        self._looked_for_work_at = -1
+        self._checked_for_work_at = -1
         self._place_at = float("-inf")  # The last Place has been applied or lost by this time.
-        self._rests_until = float("-inf")
+        self._idle_until = float("-inf")
 
     def record(self, change: Change, now: float) -> None:
         """Process a change applied at *now*. Assignment changes may be omitted."""
@@ -110,7 +110,7 @@ class LeaderDuties:
         on two engines, and on an overloaded machine each of them would otherwise wait for a step.
         """
         if now - began > _SLOW_STEP * lease_ttl_s:
-            self._rests_until = now + min(now - began, _PLACE_AGAIN_S)
+            self._idle_until = now + min(now - began, _PLACE_RETRY_S)
 
     def restored(self, state: State, now: float) -> None:
         """Load *state*, restored from a snapshot at *now*."""
@@ -154,7 +154,7 @@ class LeaderDuties:
         return min(duty.next_at for duty in self._duties)
 
     def _form(self, now: float, state: State, membership: Membership) -> Iterator[Command]:
-        if state.settings is None and now - self._form_at >= _FORM_AGAIN_S:
+        if state.settings is None and now - self._form_at >= _FORM_RETRY_S:
             self._form_at = now
             yield Form(membership.cluster_id, membership.voters, self._lease_ttl_ms)
 
@@ -164,7 +164,7 @@ class LeaderDuties:
             return
         # The lost log may have contained a lease. After this delay it has also expired on its holder; see `lease`.
         wait_s = longest_lease_s(state) + _END_RECOVERY_LATER_S
-        if now - leads_since >= wait_s and now - self._end_recovery_at >= _END_RECOVERY_AGAIN_S:
+        if now - leads_since >= wait_s and now - self._end_recovery_at >= _END_RECOVERY_RETRY_S:
             self._end_recovery_at = now
             if now - leads_since < wait_s + VOTERS_WAIT_S and may_crash_again(state):
                 return
@@ -183,9 +183,9 @@ class LeaderDuties:
         triggered another step, steps would pile up. After a failover of tens of thousands of resources, the nodes that
         take over would then lose their leases too, and the log would have no room for requests.
         """
-        if now < max(self._place_at, self._rests_until) or status.applied == self._looked_for_work_at:
+        if now < max(self._place_at, self._idle_until) or status.applied == self._checked_for_work_at:
             return
-        self._looked_for_work_at = status.applied
+        self._checked_for_work_at = status.applied
         if unfinished(state):
-            self._place_at = now + _PLACE_AGAIN_S
+            self._place_at = now + _PLACE_RETRY_S
             yield Place()

@@ -24,7 +24,7 @@ from pydrm.system.log import event, get_logger
 
 _log = get_logger("pydrm.agent.leading")
 
-_EXPIRE_AGAIN_S = 0.2
+_EXPIRE_RETRY_S = 0.2
 _EXITS_KEPT = 256
 _RIGHT_AFTER_S = 1.0
 
@@ -46,9 +46,9 @@ class Exits:
         if (node, process) in self._exits:
             return
         previous, exited_at = state.nodes.get(self._latest[0]), self._latest[1]
-        follows_takeover = previous is not None and not previous.lives and now - exited_at < _RIGHT_AFTER_S
+        follows_takeover = previous is not None and not previous.is_alive and now - exited_at < _RIGHT_AFTER_S
         waits = follows_takeover or _holds_only_suspects(state, node)
-        if waits and node in state.nodes and state.nodes[node].lives:
+        if waits and node in state.nodes and state.nodes[node].is_alive:
             message = "a resource may have crashed %s; waiting until its lease ends or it restarts"
             _log.info(message, node, extra=event("takeover.inactive", other_node=node))
         self._exits[node, process] = (None, math.inf if waits else now)
@@ -64,7 +64,7 @@ class Exits:
         """Yield an Expire for each exited process that has a lease. Call it on the leader only."""
         for (name, process), (proposed, due_at) in self._exits.items():
             node = state.nodes.get(name)
-            if node is not None and node.lives and is_of_process(node, process) and due_at < math.inf:
+            if node is not None and node.is_alive and is_of_process(node, process) and due_at < math.inf:
                 if irreplaceable_voters(state, without=name):
                     if due_at > -math.inf:
                         self._exits[name, process] = (proposed, -math.inf)
@@ -76,7 +76,7 @@ class Exits:
                 if proposed is None:
                     _log.info("%s's process exited; ending its lease", name, extra=event("node.lease_ended", node=name))
                 if expire != proposed or now >= due_at:
-                    self._exits[name, process] = (expire, now + _EXPIRE_AGAIN_S)
+                    self._exits[name, process] = (expire, now + _EXPIRE_RETRY_S)
                     yield expire
 
 

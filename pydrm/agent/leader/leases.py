@@ -11,7 +11,7 @@ from pydrm.core.state.changes import Change, LeaseEnded, NodeChanged
 from pydrm.core.state.records.nodes import Node
 from pydrm.core.state.state import State
 
-_EXPIRE_AGAIN_S = 0.5
+_EXPIRE_RETRY_S = 0.5
 
 
 @attrs.define
@@ -47,7 +47,7 @@ class LeaseWatch:
         before, self._watched = self._watched, {}
         self.next_at = -math.inf
         for node in state.nodes.values():
-            if not node.lives:
+            if not node.is_alive:
                 continue
             if node.name in before:
                 self._watched[node.name] = before[node.name]
@@ -66,7 +66,7 @@ class LeaseWatch:
         for name, watched in self._watched.items():
             rested = now - leads_since >= watched.ttl_s / 5 + 0.1
             over = now - watched.applied_at > watched.ttl_s
-            if rested and over and now - watched.proposed_at >= _EXPIRE_AGAIN_S:
+            if rested and over and now - watched.proposed_at >= _EXPIRE_RETRY_S:
                 watched.proposed_at = now
                 due.append(Expire(name, watched.incarnation, watched.count))
             self.next_at = min(self.next_at, watched.applied_at + watched.ttl_s)

@@ -18,9 +18,9 @@ from pydrm.core.state.state import State
 
 PUBLISHED_WINDOW_S = 24 * 3600.0
 
-_AGAIN_S = 0.5
+_RETRY_S = 0.5
 # One entry covers all ids of a minute, which limits the queue to one entry per minute of the window.
-_GRAIN_S = 60.0
+_GRANULARITY_S = 60.0
 
 
 class PublishedWatch:
@@ -40,7 +40,7 @@ class PublishedWatch:
         if isinstance(change, IdRemembered):
             self._drop_older(now)
             # The newest id of a minute represents that minute, and its age counts from the minute's end.
-            if len(self._published) > 1 and now - self._published[-2][1] < _GRAIN_S:
+            if len(self._published) > 1 and now - self._published[-2][1] < _GRANULARITY_S:
                 self._published.pop()
             self._published.append((change.published.number, now))
 
@@ -61,7 +61,7 @@ class PublishedWatch:
     def due(self, now: float, leads_since: float | None) -> list[ForgetPublished]:
         """Return a command to forget ids older than the window, if this node is the leader."""
         self._drop_older(now)
-        if leads_since is None or not self._published or now - self._proposed_at < _AGAIN_S:
+        if leads_since is None or not self._published or now - self._proposed_at < _RETRY_S:
             return []
         number, at = self._published[0]
         if now - at < PUBLISHED_WINDOW_S:

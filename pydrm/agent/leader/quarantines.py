@@ -7,21 +7,21 @@ restart, `resume` subtracts the elapsed time.
 
 from __future__ import annotations
 
-from pydrm.agent.leader.timers import Timetable
+from pydrm.agent.leader.timers import TimerQueue
 from pydrm.core.commands.resources import EndQuarantine
 from pydrm.core.decide.timeline import Ages
 from pydrm.core.state.changes import Change, Defined, Undefined
 from pydrm.core.state.records.definitions import Record, SuspensionCause
 from pydrm.core.state.state import State
 
-_AGAIN_S = 0.5
-_ENDS_AT_ONCE_MAX = 100
+_RETRY_S = 0.5
+_EXPIRY_BATCH_MAX = 100
 
 
 class QuarantineWatch:
     def __init__(self) -> None:
         self._numbers: dict[str, int] = {}
-        self._ends: Timetable[tuple[str, int]] = Timetable()
+        self._ends: TimerQueue[tuple[str, int]] = TimerQueue()
 
     def record(self, change: Change, now: float) -> None:
         """Process a change applied at *now*. Only definition changes are relevant."""
@@ -49,7 +49,7 @@ class QuarantineWatch:
         """Return a limited batch of commands to end expired quarantines, if this node is the leader."""
         if leads_since is None:
             return []
-        return [EndQuarantine(*end) for end in self._ends.due(now, _ENDS_AT_ONCE_MAX, _AGAIN_S)]
+        return [EndQuarantine(*end) for end in self._ends.due(now, _EXPIRY_BATCH_MAX, _RETRY_S)]
 
     @property
     def next_at(self) -> float:

@@ -22,7 +22,7 @@ from pydrm.core.state.changes import Change, NodeChanged, RebalanceStateChanged,
 from pydrm.core.state.records.rebalancing import RebalanceState, Unstable
 from pydrm.core.state.state import State
 
-_AGAIN_S = 0.5
+_RETRY_S = 0.5
 _LONGEST = 10
 
 
@@ -61,7 +61,7 @@ class RebalanceWatch:
 
     def due(self, now: float, leads_since: float | None, state: State) -> list[Even | Trust]:
         """Return the commands that are due, if this node is the leader."""
-        if leads_since is None or not supports(state.settings, Even) or now - self._proposed_at < _AGAIN_S:
+        if leads_since is None or not supports(state.settings, Even) or now - self._proposed_at < _RETRY_S:
             return []
         due: list[Even | Trust] = [Trust(node, number) for node, (number, until) in self._until.items() if now >= until]
         through = state.next_incarnation - 1

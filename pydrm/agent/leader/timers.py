@@ -16,7 +16,7 @@ K = TypeVar("K", bound=Hashable)
 _ENTRIES_IDLE_MAX = 64
 
 
-class Timetable(Generic[K]):
+class TimerQueue(Generic[K]):
     """
     A queue for a large number of timers.
 
@@ -59,9 +59,9 @@ class Timetable(Generic[K]):
     def drop(self, key: K) -> None:
         self._entries.pop(key, None)
 
-    def due(self, now: float, most: int, again_s: float) -> list[K]:
+    def due(self, now: float, most: int, retry_s: float) -> list[K]:
         """
-        Return up to *most* keys that are due, earliest first. Each is due again after *again_s*, until it is dropped.
+        Return up to *most* keys that are due, earliest first. Each is due again after *retry_s*, until it is dropped.
         """
         due: list[K] = []
         while self._heap and self._heap[0][0] <= now and len(due) < most:
@@ -69,7 +69,7 @@ class Timetable(Generic[K]):
             if self._entries.get(key) == (at, number):
                 due.append(key)
         for key in due:
-            self.put(key, now + again_s)
+            self.put(key, now + retry_s)
         return due
 
 
@@ -95,7 +95,7 @@ class TimerRecovery:
         """Return the ages once, when they are reliable. Call it only after this process has joined."""
         if self._is_done or not state.marks:
             return None
-        renewals = {(node.incarnation, node.count) for node in state.nodes.values() if node.lives}
+        renewals = {(node.incarnation, node.count) for node in state.nodes.values() if node.is_alive}
         if self._renewals is None:
             self._renewals = renewals
         if not renewals.isdisjoint(self._renewals):

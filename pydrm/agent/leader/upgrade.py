@@ -24,7 +24,7 @@ from msgspec.structs import replace
 
 from pydrm.core.commands.settings import RaiseProtocol
 from pydrm.core.decide import protocol
-from pydrm.core.decide.protocol import raisable, seen_since
+from pydrm.core.decide.protocol import seen_since, upgrade_target
 from pydrm.core.decide.settings import decide_raise_protocol
 from pydrm.core.state.responses import Rejected
 from pydrm.core.state.state import State
@@ -35,13 +35,13 @@ _log = get_logger("pydrm.agent.leading")
 
 WAIT_S = 24 * 3600.0
 
-_LOOK_AGAIN_S = 1.0
-_LOOK_SOON_S = 0.1
-_PROPOSE_AGAIN_S = 0.5
+_RECHECK_S = 1.0
+_RECHECK_SOON_S = 0.1
+_PROPOSE_RETRY_S = 0.5
 _UP_TO_DATE_S = 1.0
 
 # Log only reasons that last this long. During startup, several come and go without operator action.
-_LASTS_S = 5.0
+_LOG_AFTER_S = 5.0
 
 
 class Counted(msgspec.Struct, frozen=True):
@@ -71,7 +71,7 @@ class UpgradeWait:
         self.counted = Counted()
         self.waits_for = ""
         self._node = node
-        self._look_at = float("-inf")
+        self._check_at = float("-inf")
         self._counts_since: float | None = None
         self._proposed_at = float("-inf")
         self._active_protocol = 0
@@ -89,7 +89,7 @@ class UpgradeWait:
         settings = state.settings
         # Check immediately after a join, so that a new cluster upgrades before its first resources are added.
         has_joined = state.next_incarnation != self.counted.next_incarnation
-        if settings is None or (now < self._look_at and not has_joined):
+        if settings is None or (now < self._check_at and not has_joined):
             return None
         if settings.protocol > self._active_protocol:
             if self._active_protocol:
@@ -98,16 +98,16 @@ class UpgradeWait:
         if settings.protocol >= protocol.PROTOCOL:
             self.waits_for = ""
             return None
-        self._look_at = now + (_LOOK_SOON_S if self.is_over else _LOOK_AGAIN_S)
+        self._check_at = now + (_RECHECK_SOON_S if self.is_over else _RECHECK_S)
         if now - status.up_to_date_at > _UP_TO_DATE_S:
             self._counts_since = None
             return None
-        to = raisable(state)
+        to = upgrade_target(state)
         self._count(now, state, to)
         self._update_reason(state, to, now, leads=status.leads_since is not None)
         if to is None or not self.is_over or settings.voter(self._node) is None:
             return None
-        if now - self._proposed_at < _PROPOSE_AGAIN_S:
+        if now - self._proposed_at < _PROPOSE_RETRY_S:
             return None
         self._proposed_at = now
         return RaiseProtocol(to)
@@ -134,7 +134,7 @@ class UpgradeWait:
             self.waits_for = reason = response.detail if isinstance(response, Rejected) else ""
         if not leads or reason != self._reason:
             self._reason, self._reason_since, self._is_logged = reason, now, not reason
-        if leads and not self._is_logged and now - self._reason_since >= _LASTS_S:
+        if leads and not self._is_logged and now - self._reason_since >= _LOG_AFTER_S:
             self._is_logged = True
             _log.info(
                 "protocol %d is pending: %s",

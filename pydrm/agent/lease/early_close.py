@@ -42,7 +42,7 @@ class EarlyClose:
         """Call *cancel* once when the lease is about to expire, unless `discard` is called first."""
         self._running[token] = cancel
         if self._timer is None:
-            self._check_in(0)
+            self._schedule_check(0)
 
     def discard(self, token: int) -> None:
         self._running.pop(token, None)
@@ -52,7 +52,7 @@ class EarlyClose:
         if self._waiting or self._clock.now() >= self.lease.close_at:
             self._waiting.append(waiter := asyncio.get_running_loop().create_future())
             if len(self._waiting) == 1:
-                self._check_in(_POLL_S)
+                self._schedule_check(_POLL_S)
             await waiter
 
     def record_close(self, kind: str, took_s: float, fields: Mapping[str, object]) -> None:
@@ -70,7 +70,7 @@ class EarlyClose:
                 extra=event("resource.close_slow", fields),
             )
 
-    def _check_in(self, delay_s: float) -> None:
+    def _schedule_check(self, delay_s: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
         self._timer = asyncio.get_running_loop().call_later(delay_s, self._check, context=contextvars.Context())
@@ -80,7 +80,7 @@ class EarlyClose:
         now = self._clock.now()
         left_s = self.lease.close_at - now
         if left_s > 0:
-            self._restart_some()
+            self._restart_batch()
         # Any later, the second cancellation at the deadline would leave a handler less time than it has without this.
         elif self._running and self.lease.deadline - now > self.lease.margin_s / 2:
             running, self._running = self._running, {}
@@ -95,9 +95,9 @@ class EarlyClose:
         while self._waiting and self._waiting[0].done():
             self._waiting.popleft()
         if self._waiting or self._running:
-            self._check_in(_POLL_S if self._waiting or left_s <= 0 else min(left_s, _SLEEP_MAX_S))
+            self._schedule_check(_POLL_S if self._waiting or left_s <= 0 else min(left_s, _SLEEP_MAX_S))
 
-    def _restart_some(self) -> None:
+    def _restart_batch(self) -> None:
         for _ in range(min(len(self._waiting), _RESTART_BATCH)):
             if not (waiter := self._waiting.popleft()).done():
                 waiter.set_result(None)

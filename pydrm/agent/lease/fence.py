@@ -218,13 +218,13 @@ class _Numbered:
             sock = socket.socket(fileno=os.dup(self._number))
         except OSError:
             # Out of file descriptors. The race is a smaller risk than leaving the connection open.
-            self._shut_itself(how)
+            self._shutdown_if_same_socket(how)
             return
         with sock:
             if _inode(sock.fileno()) == self._inode:
                 sock.shutdown(how)
 
-    def _shut_itself(self, how: int) -> None:
+    def _shutdown_if_same_socket(self, how: int) -> None:
         if _inode(self._number) == self._inode:
             sock = socket.socket(fileno=self._number)
             try:

@@ -52,8 +52,8 @@ _RENEWALS_PER_TTL = 5
 _SLACK = 1 / 20
 _SLACK_MAX_S = 0.1
 # A node waits for a heartbeat only if its last renewal was applied within this fraction of the ttl.
-_QUICK = 1 / 40
-_JOIN_AGAIN_S = 0.2
+_FAST_RENEWAL_FRACTION = 1 / 40
+_JOIN_RETRY_S = 0.2
 # A renewal may be this late without any handler being cancelled. That covers the slack, an election (0.6 s at most,
 # unless the vote is split) and the commit.
 _LATE_S = 0.95
@@ -115,7 +115,7 @@ class Step(enum.Enum):
     RENEWED = "renewed"
     RESTORED = "restored"  # the lease was fenced and is valid again
     ENDED = "ended"  # this incarnation has ended; the node may join as a new one
-    FAILED = "failed"  # the node has to stop: see `LeaseKeeper.failure`
+    FAILED = "failed"  # the node has to stop: see `LeaseRenewer.failure`
 
 
 def _deadline(recorded: float, ttl_s: float) -> float:
@@ -133,7 +133,7 @@ class _Renewal(msgspec.Struct):
     ttl_s: float
 
 
-class LeaseKeeper:
+class LeaseRenewer:
     """Creates this node's joins and renewals, and detects when its lease expires."""
 
     def __init__(
@@ -215,8 +215,8 @@ class LeaseKeeper:
         """When the current lease must be renewed."""
         if self._joins_others:
             return self._renewed_at
-        is_quick = not self._renewals and self._lag_s < _QUICK * self._ttl_s
-        slack_s = min(_SLACK * self._ttl_s, _SLACK_MAX_S) if is_quick else 0.0
+        is_fast = not self._renewals and self._lag_s < _FAST_RENEWAL_FRACTION * self._ttl_s
+        slack_s = min(_SLACK * self._ttl_s, _SLACK_MAX_S) if is_fast else 0.0
         return self._renewed_at + self._ttl_s / _RENEWALS_PER_TTL + slack_s
 
     def over(self, now: float) -> bool:
@@ -296,9 +296,9 @@ class LeaseKeeper:
         """
         steps = []
         mine = self._lease.incarnation
-        if mine and (node is None or node.incarnation != mine or not node.lives):
+        if mine and (node is None or node.incarnation != mine or not node.is_alive):
             steps.append(self.lease_ended(self._node, mine, now))
-        if node is None or not node.lives:
+        if node is None or not node.is_alive:
             return steps
         if node.incarnation == mine:
             # The newest renewal is enough; this node need not have seen the ones before.
@@ -322,7 +322,7 @@ class LeaseKeeper:
         self._lease.deadline = min([_deadline(recorded, ttl_s), *sent])  # rule 5
 
     def _join(self, now: float, state: State, ttl_ms: int) -> Command | None:
-        if now - self._join_at < _JOIN_AGAIN_S:
+        if now - self._join_at < _JOIN_RETRY_S:
             return None
         self._join_at = now
         nonce = self._new_nonce()

@@ -24,8 +24,8 @@ from pydrm.text.doc_pages import see
 EXIT_UNFENCED = 70  # EX_SOFTWARE, sysexits.h
 
 # The polling interval for force-closed handles that haven't exited yet. It doubles each time.
-_AGAIN_S = 0.005
-_AGAIN_MAX_S = 0.05
+_RETRY_S = 0.005
+_RETRY_MAX_S = 0.05
 
 
 class Watchdog:
@@ -56,7 +56,7 @@ class Watchdog:
         self._since: dict[int, float] = {}
         # The sockets of each handle that are permanently shut down.
         self._shut: dict[tuple[int, int], tuple[Sock, ...]] = {}
-        self._again_s = _AGAIN_S
+        self._retry_s = _RETRY_S
 
     def look(self) -> float:
         """Force-close the handles without a valid lease, and return the seconds until the next check."""
@@ -68,7 +68,7 @@ class Watchdog:
         if valid:
             handles.pop(incarnation, None)
         if not handles and not self._since and not self._shut:
-            return self._rest_s(now, valid=valid)
+            return self._sleep_s(now, valid=valid)
         over = {(token, number): socks for number, of_it in handles.items() for token, socks in of_it.copy().items()}
         before, self._since = self._since, {token: self._since.get(token, now) for token, _ in over if token != SHARED}
         new = bool(self._since.keys() - before.keys())
@@ -76,19 +76,19 @@ class Watchdog:
             self._lease.force_closed_at = now
         all_shut = self._shut_sockets(over)
         if new:
-            self._again_s = _AGAIN_S
+            self._retry_s = _RETRY_S
             self._wake_app()
         self._exit_if_unfenced(now)
         if self._since or not all_shut:
-            self._again_s = min(2 * self._again_s, _AGAIN_MAX_S)
-            return self._again_s
-        return self._rest_s(now, valid=valid)
+            self._retry_s = min(2 * self._retry_s, _RETRY_MAX_S)
+            return self._retry_s
+        return self._sleep_s(now, valid=valid)
 
-    def _rest_s(self, now: float, *, valid: bool) -> float:
+    def _sleep_s(self, now: float, *, valid: bool) -> float:
         # Check often even if the deadline is far off, because sleeping doesn't count time spent in system suspend.
         every_s = self._lease.margin_s / 4
         # Both threads check at the same instants, because waking a CPU costs more than the check.
-        rest = max(every_s - now % every_s, _AGAIN_S)
+        rest = max(every_s - now % every_s, _RETRY_S)
         return min(rest, max(self._lease.deadline - now, 0.0)) if valid else rest
 
     def _shut_sockets(self, over: dict[tuple[int, int], tuple[Sock, ...]]) -> bool:

@@ -14,7 +14,7 @@ a slow third party is filled in small batches, spread over the time that a hando
 
 from __future__ import annotations
 
-from pydrm.agent.pacing.opens import JITTER, PATIENCE, PATIENCE_MAX_S, PATIENCE_MIN_S
+from pydrm.agent.pacing.opens import JITTER, SLOT_TIMEOUT_FACTOR, WAIT_MAX_S, WAIT_MIN_S
 from pydrm.core.state.records.assignments import Assignment, AssignmentKey, Phase
 from pydrm.core.state.records.nodes import NodeState
 from pydrm.core.state.state import State
@@ -23,7 +23,7 @@ QUEUED = 6
 # A handoff that takes at least this long mostly waits for the third party.
 SLOW_S = 0.25
 # A rate of handoffs that two busy cores sustain over TLS. Up to this rate, a slow third party's window grows fast.
-EASY_PER_S = 250
+SUSTAINABLE_PER_S = 250
 # Slower than a receiver's limit grows, so that nothing waits in its queue.
 _GROWTH = 1.5
 
@@ -32,29 +32,29 @@ class Handoffs:
     """
     Args:
         window: The minimum window size.
-        window_most: The maximum window size, for each second that a handoff takes.
+        window_max: The maximum window size, for each second that a handoff takes.
 
     Attributes:
         part: This node's fraction of the window; see `part_of`.
         lags: Whether this node's event loop is overloaded.
     """
 
-    def __init__(self, window: int, *, window_most: int | None = None) -> None:
+    def __init__(self, window: int, *, window_max: int | None = None) -> None:
         self.part = 1.0
         self.lags = False
-        self._least = window
-        self._window = Window(window, window_most or window)
+        self._min = window
+        self._window = Window(window, window_max or window)
         # The longest time that a handoff occupies the window, so that a hanging third party can't stall a drain.
-        self._patience_s = PATIENCE_MIN_S
+        self._max_wait_s = WAIT_MIN_S
         self._batch = 0
         self._next_batch_at = 0.0
-        self._under_way: dict[AssignmentKey, tuple[int, float]] = {}  # token, and when it began
+        self._in_progress: dict[AssignmentKey, tuple[int, float]] = {}  # token, and when it began
         self._rests = False
 
     @property
     def any(self) -> bool:
         """Whether any handoff is in flight."""
-        return bool(self._under_way)
+        return bool(self._in_progress)
 
     @property
     def most(self) -> int:
@@ -62,8 +62,8 @@ class Handoffs:
         return max(round(self._window.size * self.part), 1)
 
     @property
-    def _batch_most(self) -> int:
-        return max(round(self._least * self.part / 2), 1)
+    def _batch_max(self) -> int:
+        return max(round(self._min * self.part / 2), 1)
 
     @property
     def full(self) -> bool:
@@ -72,39 +72,39 @@ class Handoffs:
 
     def began(self, key: AssignmentKey, token: int, now: float) -> None:
         """Count the handle under *token*, which is about to be closed so that another node can open it."""
-        self._under_way[key] = (token, now)
+        self._in_progress[key] = (token, now)
         self._batch += 1
-        self._rests = len(self._under_way) >= self.most or (self._window.is_slow and self._batch >= self._batch_most)
+        self._rests = len(self._in_progress) >= self.most or (self._window.is_slow and self._batch >= self._batch_max)
         self._next_batch_at = now + self._window.quickest_s * self._batch / self.most
 
     def expect(self, fastest_s: float, slowest_s: float, *, receivers: int) -> None:
         """Prepare to hand over resources whose third parties usually take between these times to open."""
-        self._patience_s = min(max(PATIENCE * slowest_s, PATIENCE_MIN_S), PATIENCE_MAX_S)
+        self._max_wait_s = min(max(SLOT_TIMEOUT_FACTOR * slowest_s, WAIT_MIN_S), WAIT_MAX_S)
         if not self.lags:
             self._window.expect(fastest_s, receivers)
 
-    def keep_pace(self, per_s: float) -> None:
+    def set_target_rate(self, per_s: float) -> None:
         """Aim for *per_s* handoffs per second, as far as the maximum window size allows."""
-        self._window.pace_per_s = per_s
+        self._window.target_per_s = per_s
 
     def update(self, state: State, now: float) -> None:
         """Remove the handoffs that have completed according to *state*, or have timed out."""
-        if not self._under_way:
+        if not self._in_progress:
             return
-        takers = any(node.state is NodeState.ALIVE for node in list(state.nodes.values()))
-        for key, (token, began) in list(self._under_way.items()):
-            if now - began >= self._patience_s or is_over(state.assignments.get(key), token, takers=takers):
-                del self._under_way[key]
+        recipients = any(node.state is NodeState.ALIVE for node in list(state.nodes.values()))
+        for key, (token, began) in list(self._in_progress.items()):
+            if now - began >= self._max_wait_s or is_over(state.assignments.get(key), token, recipients=recipients):
+                del self._in_progress[key]
                 self._window.record(began, now, lags=self.lags)
-        if self._window.is_slow and self._under_way:
-            is_due = now >= self._next_batch_at and len(self._under_way) + self._batch_most <= self.most
+        if self._window.is_slow and self._in_progress:
+            is_due = now >= self._next_batch_at and len(self._in_progress) + self._batch_max <= self.most
         else:
-            is_due = len(self._under_way) <= self.most // 2
+            is_due = len(self._in_progress) <= self.most // 2
         if self._rests and is_due:
             self._rests, self._batch = False, 0
 
     def clear(self) -> None:
-        self._under_way.clear()
+        self._in_progress.clear()
         self._rests, self._batch = False, 0
 
 
@@ -115,8 +115,8 @@ def part_of(state: State, node: str) -> float:
     if node not in loads:
         return 1.0  # this node is stopping, and all others receive
     mean = sum(loads.values()) / len(loads)
-    givers = sum(load > mean for load in loads.values())
-    return min((len(loads) - givers) / givers, 1.0) if givers else 1.0
+    donors = sum(load > mean for load in loads.values())
+    return min((len(loads) - donors) / donors, 1.0) if donors else 1.0
 
 
 def receivers_of(state: State, node: str) -> int:
@@ -125,17 +125,17 @@ def receivers_of(state: State, node: str) -> int:
     return 1 if node in alive else max(len(alive), 1)
 
 
-def is_over(assignment: Assignment | None, token: int, *, takers: bool) -> bool:
+def is_over(assignment: Assignment | None, token: int, *, recipients: bool) -> bool:
     """
     Return whether the handoff from the handle with *token* has completed.
 
-    A failed attempt by the receiver counts as complete, since waiting wouldn't help. *takers* indicates whether any
+    A failed attempt by the receiver counts as complete, since waiting wouldn't help. *recipients* indicates whether any
     node could still become the next holder.
     """
     if assignment is None or assignment.phase is Phase.SUSPENDED:
         return True
     if assignment.phase is Phase.WAITING:
-        return not takers
+        return not recipients
     holder = assignment.holder
     assert holder is not None
     if holder.token == token:
@@ -152,22 +152,22 @@ class Window:
     The window therefore adapts to the handoff latency, as TCP Vegas and FAST TCP adapt to the round-trip time: it is
     the size that the lowest latency allows without queueing, plus `QUEUED`. A third party that takes half a second to
     accept a connection gets a large window, and a busy machine gets a small one. While nothing queues and the event
-    loop keeps up, the window of a slow third party grows exponentially, up to `EASY_PER_S`.
+    loop keeps up, the window of a slow third party grows exponentially, up to `SUSTAINABLE_PER_S`.
 
     A stopping node must finish by a deadline and drops the remaining resources. Its window is also large enough to meet
     that deadline, and it queues twice as many handoffs because several nodes receive them.
 
     Attributes:
         size: The number of handoffs that may be in flight.
-        pace_per_s: The number of handoffs that must complete per second.
+        target_per_s: The number of handoffs that must complete per second.
         quickest_s: The lowest latency so far.
     """
 
     def __init__(self, least: int, most: int) -> None:
         self.size = least
-        self.pace_per_s = 0.0
-        self._least = least
-        self._most = most
+        self.target_per_s = 0.0
+        self._min = least
+        self._max = most
         self.quickest_s = float("inf")
         self._round_began = float("-inf")
         self._took_s: list[float] = []
@@ -181,8 +181,8 @@ class Window:
         """Start with as many as *receivers* nodes open at once, if resources usually take *open_s* to open."""
         if open_s >= SLOW_S and self.quickest_s == float("inf"):
             self.quickest_s = open_s
-            room = self._least * receivers * max(open_s, 1.0)
-            self.size = round(max(min(room, EASY_PER_S * open_s, self._most), self._least))
+            room = self._min * receivers * max(open_s, 1.0)
+            self.size = round(max(min(room, SUSTAINABLE_PER_S * open_s, self._max), self._min))
 
     def record(self, began: float, now: float, *, lags: bool = False) -> None:
         """Record the completion of a handoff that started at *began*."""
@@ -193,11 +193,11 @@ class Window:
             return
         # This is the first handoff started after the last resize, so the effect of that resize is now measurable.
         mean_s = sum(self._took_s) / len(self._took_s)
-        queued = 2 * QUEUED if self.pace_per_s else QUEUED
-        aim = max(self.size * self.quickest_s / mean_s + queued, self.pace_per_s * mean_s)
+        queued = 2 * QUEUED if self.target_per_s else QUEUED
+        aim = max(self.size * self.quickest_s / mean_s + queued, self.target_per_s * mean_s)
         size = (self.size + aim) / 2
         if self.is_slow and not lags and mean_s <= JITTER * self.quickest_s:
-            size = max(size, min(_GROWTH * self.size, EASY_PER_S * self.quickest_s))
-        self.size = round(min(max(size, self._least), self._most * max(self.quickest_s, 1.0)))
+            size = max(size, min(_GROWTH * self.size, SUSTAINABLE_PER_S * self.quickest_s))
+        self.size = round(min(max(size, self._min), self._max * max(self.quickest_s, 1.0)))
         self._round_began = now
         self._took_s.clear()

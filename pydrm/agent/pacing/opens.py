@@ -23,12 +23,12 @@ from pydrm.core.state.records.assignments import AssignmentKey
 OWN_QUEUE = 16
 STARTS_PER_S = 2000
 # The number of idle third parties whose limits are remembered.
-REMEMBERED = 256
+IDLE_LIMITS_MAX = 256
 
 # How long an attempt keeps its slot, as a multiple of the recent ones' duration, and within which bounds.
-PATIENCE = 1.5
-PATIENCE_MIN_S = 1.0
-PATIENCE_MAX_S = 10.0
+SLOT_TIMEOUT_FACTOR = 1.5
+WAIT_MIN_S = 1.0
+WAIT_MAX_S = 10.0
 
 # If the third party is saturated, attempts may take this many times as long as usual. Once they queue, they may
 # take only this much longer. The last bound is well below a websocket's default `open_timeout`.
@@ -58,7 +58,7 @@ class Limit:
 
     def __init__(self, least: int) -> None:
         self.usual_s = 0.0
-        self._least = least
+        self._min = least
         self._size = 0.0
         self._unloaded_s: deque[float] = deque(maxlen=_SAMPLES)
         self._count = 0
@@ -68,14 +68,14 @@ class Limit:
     @property
     def patience_s(self) -> float:
         """How long an attempt keeps its slot."""
-        return min(max(PATIENCE * self._took_s, PATIENCE_MIN_S), PATIENCE_MAX_S)
+        return min(max(SLOT_TIMEOUT_FACTOR * self._took_s, WAIT_MIN_S), WAIT_MAX_S)
 
-    def has_room(self, slots: OrderedDict[int, float], now: float) -> bool:
+    def has_capacity(self, slots: OrderedDict[int, float], now: float) -> bool:
         """Return whether an attempt may start beside *slots*, which has the start times of those in flight."""
-        if len(slots) + 1 <= max(self._size, self._least):
+        if len(slots) + 1 <= max(self._size, self._min):
             return True
         # Even a slow server gets `least` per second, as long as they don't queue.
-        return len(slots) < self._least * self.usual_s and not _are_recent(reversed(slots.values()), self._least, now)
+        return len(slots) < self._min * self.usual_s and not _are_recent(reversed(slots.values()), self._min, now)
 
     def succeeded(self, took_s: float, load: int) -> None:
         """Record a successful attempt that started as one of *load*."""
@@ -128,7 +128,7 @@ class Opens:
     """
 
     def __init__(self, least: int) -> None:
-        self._least = least
+        self._min = least
         self._shared = _Queue(least)
         self._own: OrderedDict[str, _Queue] = OrderedDict()
         # The queues with waiting handles or slots in use, in the order of their turns.
@@ -170,7 +170,7 @@ class Opens:
         few[token] = None
         if len(few) >= OWN_QUEUE:
             self._forget_oldest()
-            self._own[third_party] = _Queue(self._least)
+            self._own[third_party] = _Queue(self._min)
             for one in [one for one in few if one in self._shared.waiting]:
                 self.queue(self._shared.waiting[one], one, third_party)
 
@@ -202,9 +202,9 @@ class Opens:
     def next(self, now: float) -> tuple[AssignmentKey, int] | None:
         """Take the next handle that may open out of its queue. Call `started` if it is opened, else `gone`."""
         starts = (began for began, _ in reversed(self._started.values()))
-        if not self._waiting or (self._room < 1 and _are_recent(starts, self._least, now)):
+        if not self._waiting or (self._room < 1 and _are_recent(starts, self._min, now)):
             return None
-        queue = next((one for one in self._active if one.waiting and one.limit.has_room(one.slots, now)), None)
+        queue = next((one for one in self._active if one.waiting and one.limit.has_capacity(one.slots, now)), None)
         if queue is None:
             return None
         self._active.move_to_end(queue)
@@ -268,7 +268,7 @@ class Opens:
             queue.limit.rest()
 
     def _forget_oldest(self) -> None:
-        if len(self._own) - len(self._active) >= REMEMBERED:
+        if len(self._own) - len(self._active) >= IDLE_LIMITS_MAX:
             del self._own[next(name for name, queue in self._own.items() if queue not in self._active)]
 
 

@@ -17,7 +17,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 
-from pydrm.agent.leader.timers import Timetable
+from pydrm.agent.leader.timers import TimerQueue
 from pydrm.core.state.changes import Cause
 from pydrm.core.state.records.assignments import Assignment, Condition, Phase
 from pydrm.core.state.records.definitions import Record
@@ -26,7 +26,7 @@ from pydrm.core.state.records.requirements import requirements_of
 # OPENED means that the next holder is ready, after a manual move or within a budget.
 _PLANNED = (Cause.BALANCED, Cause.STOPPED, Cause.DRAINED, Cause.OPENED)
 _FAILING = (Condition.RETRYING, Condition.FAILED, Condition.STUCK)
-_TIMEOUTS_AT_ONCE_MAX = 1000
+_TIMEOUT_BATCH_MAX = 1000
 
 
 class Staggering:
@@ -49,7 +49,7 @@ class Staggering:
         self._group_of: dict[str, str] = {}
         self._waiting: dict[str, dict[str, int]] = {}
         self._in_transit: dict[str, set[str]] = {}
-        self._timeouts: Timetable[str] = Timetable()
+        self._timeouts: TimerQueue[str] = TimerQueue()
         # The token of each release seen by `record`. The application's loop may see a release in the state earlier.
         self._recorded: dict[str, int] = {}
 
@@ -99,12 +99,12 @@ class Staggering:
 
     def restored(self, mine: list[Assignment]) -> None:
         """Reset after a snapshot, which doesn't preserve the order. Releases in *mine* don't wait."""
-        self._group_of, self._waiting, self._in_transit, self._timeouts = {}, {}, {}, Timetable()
+        self._group_of, self._waiting, self._in_transit, self._timeouts = {}, {}, {}, TimerQueue()
         self._recorded = {one.resource: one.holder.token for one in mine if one.holder and one.phase is Phase.RELEASING}
 
     def tick(self, now: float) -> None:
         """End the waits that have timed out (rules 3 and 4)."""
-        for resource in self._timeouts.due(now, _TIMEOUTS_AT_ONCE_MAX, 0.0):
+        for resource in self._timeouts.due(now, _TIMEOUT_BATCH_MAX, 0.0):
             self._leave(resource, now)
         if now >= self.deadline:
             for group, waiting in list(self._waiting.items()):

@@ -85,7 +85,7 @@ class ActivityQueries:
     async def collect(self, ids: Sequence[str] | None, *, timeout: float) -> Activity:
         """See `ResourceManager.activity`."""
         state = self._messenger.state
-        nodes = sorted(name for name, node in dict(state.nodes).items() if node.lives)
+        nodes = sorted(name for name, node in dict(state.nodes).items() if node.is_alive)
         rows: dict[str, ActivityRow] = {}
         held: dict[str, list[tuple[str, int]]] = {name: [] for name in nodes}
         for number, id in enumerate(state.records.keys() if ids is None else ids, 1):

@@ -92,5 +92,5 @@ class OrderResponse(msgspec.Struct, frozen=True, array_like=True):
 
 
 encoded = msgspec.msgpack.Encoder().encode
-order_of = msgspec.msgpack.Decoder(Order).decode
+decode_order = msgspec.msgpack.Decoder(Order).decode
 answer_of = msgspec.msgpack.Decoder(OrderResponse).decode

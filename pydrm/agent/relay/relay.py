@@ -25,7 +25,7 @@ from pydrm.agent.handles.handle import Handle
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.run import AppFailed, run_app
 from pydrm.agent.handles.running_call import NotCalled, Releasing
-from pydrm.agent.relay.messages import TIMEOUT_S_MAX, Order, OrderResponse, answer_of, encoded, order_of
+from pydrm.agent.relay.messages import TIMEOUT_S_MAX, Order, OrderResponse, answer_of, decode_order, encoded
 from pydrm.agent.relay.reconnect import Reconnects, reconnect
 from pydrm.agent.relay.refresh import Refreshes, refresh
 from pydrm.agent.relay.send_queue import SendQueues
@@ -45,11 +45,11 @@ DATA_BYTES_MAX = 1024 * 1024
 # The sender's retry delay, which doubles from the first value up to the second.
 _REQUEST_SOON_S = 0.005
 _REQUEST_RETRY_S = 0.1
-_ANSWER_LEAST_S = 0.3
+_RESPONSE_MIN_S = 0.3
 
 # After a rejection, reserve the end of the timeout for the response. Without one, the outcome would be unknown.
 _RESPONSE_S = 0.25
-_ANSWER_SHARE = 0.1
+_RESPONSE_FRACTION = 0.1
 
 _TIMED_OUT = OrderResponse("unknown", "the handler timed out")
 
@@ -92,7 +92,7 @@ class Relay:
         content = _content(data)
         loop = asyncio.get_running_loop()
         deadline = loop.time() + min(timeout, TIMEOUT_S_MAX)
-        last_request_at = deadline - min(_RESPONSE_S, _ANSWER_SHARE * timeout)
+        last_request_at = deadline - min(_RESPONSE_S, _RESPONSE_FRACTION * timeout)
         rejection: DrmError | None = None
         pause_s = 0.0
         with self._send_queues.queue(resource) as queue:
@@ -126,7 +126,7 @@ class Relay:
                 if isinstance(response, Delivered):
                     return response
                 rejection, pause_s = response, min(2 * pause_s, _REQUEST_RETRY_S) or _REQUEST_SOON_S
-                if deadline - loop.time() < _ANSWER_LEAST_S:
+                if deadline - loop.time() < _RESPONSE_MIN_S:
                     # The holder couldn't respond in time, which would leave the outcome unknown.
                     raise rejection
 
@@ -143,7 +143,7 @@ class Relay:
             )
 
         try:
-            order = order_of(payload)
+            order = decode_order(payload)
         except UNREADABLE as error:
             logger.warning(
                 "a request from %s to send data cannot be read: %s",

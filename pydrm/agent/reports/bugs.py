@@ -18,7 +18,7 @@ from pydrm.system.log import event, get_logger
 
 logger = get_logger(__name__)
 
-LOG_AGAIN_S = 600.0
+LOG_INTERVAL_S = 600.0
 
 _TRACEBACKS_MAX = 1000
 _CAUSES_MAX = 20
@@ -46,12 +46,12 @@ _LOST_CONNECTION_NAMES = frozenset(
 _logged: WeakKeyDictionary[asyncio.AbstractEventLoop, dict[object, tuple[float, int]]] = WeakKeyDictionary()
 
 
-def log_bug(hold: Hold, culprit: str, error: BaseException) -> bool:
+def log_bug(hold: Hold, component: str, error: BaseException) -> bool:
     """
     Log *error*, unless it is expected or was logged recently. Return whether it is a bug. Call it on the event loop.
 
     Args:
-        culprit: Names the code that raised it, such as "the handler".
+        component: Names the code that raised it, such as "the handler".
     """
     if _is_expected(error):
         return False
@@ -60,13 +60,13 @@ def log_bug(hold: Hold, culprit: str, error: BaseException) -> bool:
     if len(logged) >= _TRACEBACKS_MAX:
         logged.clear()
     logged_at, repeats = logged.get(key, (float("-inf"), 0))
-    if loop.time() - logged_at < LOG_AGAIN_S:
+    if loop.time() - logged_at < LOG_INTERVAL_S:
         logged[key] = (logged_at, repeats + 1)
         return True
     logged[key] = (loop.time(), 0)
     logger.error(
         "%s raised %s%s",
-        culprit,
+        component,
         type(error).__name__,
         f" (not logged since the last time: {repeats})" if repeats else "",
         exc_info=loggable(hold, error),

@@ -24,7 +24,7 @@ from pydrm.system.log import event, get_logger
 
 logger = get_logger("pydrm.agent.describing")
 
-_LOOK_AGAIN_S = 1.0
+_RECHECK_S = 1.0
 _TIMEOUT_S = 5.0
 
 
@@ -78,7 +78,7 @@ class CapabilityReporter:
             self._woken.clear()
             await self.catch_up(_TIMEOUT_S)
             try:
-                async with asyncio.timeout(_LOOK_AGAIN_S):
+                async with asyncio.timeout(_RECHECK_S):
                     await self._woken.wait()
             except TimeoutError:
                 pass

@@ -29,7 +29,7 @@ logger = get_logger("pydrm.agent.handle")
 STABLE_S = 5.0
 
 # The time of the next attempt is only reported for longer delays, because each report costs a Raft log entry.
-NEXT_TRY_SHOWN_S = 1.0
+NEXT_ATTEMPT_SHOWN_S = 1.0
 
 _UNEXPLAINED = FailedAttempt("").fault
 
@@ -135,7 +135,7 @@ class HandleStatus:
         return self.opened_at if self.condition is Condition.OPEN else None
 
     @property
-    def works_since(self) -> float | None:
+    def healthy_since(self) -> float | None:
         """When it was opened, if it is open and the third party has responded; None otherwise."""
         works = self.condition is Condition.OPEN and self.hold is not None and not self.hold.untested
         return self.opened_at if works else None
@@ -158,7 +158,7 @@ class HandleStatus:
         """Set `fault` for the failure that is reported next, or clear it because a request has succeeded."""
         self._is_explained = attempt is not None
         if attempt is not None:
-            self.blame(attempt)
+            self.invalid_field_hint(attempt)
             return
         self.fault = None
         if self.stage is HandleStage.LIVE and self.condition is Condition.OPEN:
@@ -197,7 +197,7 @@ class HandleStatus:
         self.failing_s = failing_s
         self._on_give_up(self)
 
-    def blame(self, attempt: FailedAttempt) -> None:
+    def invalid_field_hint(self, attempt: FailedAttempt) -> None:
         """Set `fault` to that of *attempt*."""
         if attempt.brief and self.hold is not None:
             attempt = attrs.evolve(attempt, brief=self.hold.without_registered(attempt.brief))
@@ -271,7 +271,7 @@ class HandleStatus:
         return shown(f"{waits}; last failure: {detail}" if detail and is_failure else waits)
 
     def _wall_ms_after(self, delay_s: float) -> int:
-        return round((self._clock.wall() + delay_s) * 1000) if delay_s > NEXT_TRY_SHOWN_S else 0
+        return round((self._clock.wall() + delay_s) * 1000) if delay_s > NEXT_ATTEMPT_SHOWN_S else 0
 
     def _fields(self) -> dict[str, object]:
         return {"resource": self.key[0], "token": self.token, "node": self.hold.node if self.hold else ""}

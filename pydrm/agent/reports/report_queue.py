@@ -30,7 +30,7 @@ BATCH_ITEMS_MAX = 256
 
 # Stop waiting for more items at this size. A log entry costs about as much as ten items, and a renewal queued behind
 # hundreds of them may be late on a busy machine.
-BATCH_ITEMS_ENOUGH = 100
+BATCH_ITEMS_TARGET = 100
 
 _DEFERRED_POLL_S = 0.02
 
@@ -64,11 +64,11 @@ class ReportQueue(Generic[T]):
         command: Builds a command from a batch.
         is_due: Returns whether an item still needs to be proposed. Called right before proposing.
         on_done: Called with each batch that took effect.
-        gather_s: How many seconds to wait for more items if no item is urgent.
-        gather_most_s: The maximum wait while *more_come* returns True.
-        more_come: Returns whether more items are likely to arrive soon.
+        batch_delay_s: How many seconds to wait for more items if no item is urgent.
+        batch_delay_max_s: The maximum wait while *expects_more* returns True.
+        expects_more: Returns whether more items are likely to arrive soon.
         is_awaited: Returns whether an item is urgent, because something is waiting for it to take effect.
-        gather_awaited_s: The maximum wait if an item is urgent.
+        awaited_batch_delay_s: The maximum wait if an item is urgent.
     """
 
     def __init__(
@@ -80,22 +80,22 @@ class ReportQueue(Generic[T]):
         on_done: Callable[[Sequence[T]], None],
         clock: Clock,
         backoff: Backoff,
-        gather_s: float = 0.0,
-        gather_most_s: float = 0.0,
-        more_come: Callable[[], bool] = lambda: False,
+        batch_delay_s: float = 0.0,
+        batch_delay_max_s: float = 0.0,
+        expects_more: Callable[[], bool] = lambda: False,
         is_awaited: Callable[[T], bool] = lambda item: False,
-        gather_awaited_s: float = 0.0,
+        awaited_batch_delay_s: float = 0.0,
     ) -> None:
         self._retrier = Retrier(proposer, clock=clock, backoff=backoff)
         self._command = command
         self._is_due = is_due
         self._on_done = on_done
         self._clock = clock
-        self._gather_s = gather_s
-        self._gather_most_s = gather_most_s
-        self._more_come = more_come
+        self._batch_delay_s = batch_delay_s
+        self._batch_delay_max_s = batch_delay_max_s
+        self._expects_more = expects_more
         self._is_awaited = is_awaited
-        self._gather_awaited_s = gather_awaited_s
+        self._awaited_batch_delay_s = awaited_batch_delay_s
         self._any_awaited = False
         self._deferred_until: float | None = None
         self._items: dict[int, T] = {}
@@ -157,19 +157,19 @@ class ReportQueue(Generic[T]):
                 await self._retrier.back_off()
 
     async def _gather(self) -> None:
-        if not self._gather_s:
+        if not self._batch_delay_s:
             return
         began = self._clock.now()
         if not self._any_awaited:
-            await self._clock.sleep(self._gather_s)
-        while self._deferred_until is not None and self._more_come() and not self._any_awaited:
+            await self._clock.sleep(self._batch_delay_s)
+        while self._deferred_until is not None and self._expects_more() and not self._any_awaited:
             if self._clock.now() >= self._deferred_until:
                 self._deferred_until = None
             else:
                 await self._clock.sleep(_DEFERRED_POLL_S)
-        while self._more_come() and len(self._items) < BATCH_ITEMS_ENOUGH:
-            most_s = self._gather_awaited_s if self._any_awaited else self._gather_most_s
-            left_s = began + most_s - self._clock.now()
+        while self._expects_more() and len(self._items) < BATCH_ITEMS_TARGET:
+            max_s = self._awaited_batch_delay_s if self._any_awaited else self._batch_delay_max_s
+            left_s = began + max_s - self._clock.now()
             if left_s <= 0:
                 break
             self._any.clear()

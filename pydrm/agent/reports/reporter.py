@@ -18,13 +18,13 @@ from pydrm.core.decide.handles import failing_after
 from pydrm.core.state.records.assignments import AssignmentKey, Phase
 from pydrm.system.clock import Clock, Random
 
-GATHER_S = 0.003
+BATCH_DELAY_S = 0.003
 # A resource has no holder until its release is applied, whereas a report only unblocks a previous holder. If nothing is
 # moving, reports aren't urgent, and larger batches save a lot of CPU time while thousands of resources open.
-RELEASE_GATHER_MOST_S = 0.02
-AWAITED_GATHER_MOST_S = 0.04
-REPORT_GATHER_MOST_S = 0.25
-GIVE_UP_GATHER_S = 0.05
+RELEASE_BATCH_DELAY_MAX_S = 0.02
+AWAITED_BATCH_DELAY_MAX_S = 0.04
+REPORT_BATCH_DELAY_MAX_S = 0.25
+GIVE_UP_BATCH_DELAY_S = 0.05
 TAKEOVER_DEFER_S = 2.0
 
 
@@ -64,24 +64,24 @@ class Reporter:
             on_done=lambda handles: on_released([(handle.resource, handle.slot) for handle in handles]),
             clock=clock,
             backoff=backoff(),
-            gather_s=GATHER_S,
-            gather_most_s=RELEASE_GATHER_MOST_S,
-            more_come=closes,
+            batch_delay_s=BATCH_DELAY_S,
+            batch_delay_max_s=RELEASE_BATCH_DELAY_MAX_S,
+            expects_more=closes,
             is_awaited=lambda handle: True,
-            gather_awaited_s=RELEASE_GATHER_MOST_S,
+            awaited_batch_delay_s=RELEASE_BATCH_DELAY_MAX_S,
         )
         self._reports: ReportQueue[HandleReport] = ReportQueue(
             cluster,
             command=lambda reports: Report(node, self._incarnation, reports),
-            is_due=self._is_news,
+            is_due=self._has_changed,
             on_done=lambda reports: None,
             clock=clock,
             backoff=backoff(),
-            gather_s=GATHER_S,
-            gather_most_s=REPORT_GATHER_MOST_S,
-            more_come=opens,
+            batch_delay_s=BATCH_DELAY_S,
+            batch_delay_max_s=REPORT_BATCH_DELAY_MAX_S,
+            expects_more=opens,
             is_awaited=self._is_awaited,
-            gather_awaited_s=AWAITED_GATHER_MOST_S,
+            awaited_batch_delay_s=AWAITED_BATCH_DELAY_MAX_S,
         )
         self._failures: ReportQueue[Failure] = ReportQueue(
             cluster,
@@ -90,7 +90,7 @@ class Reporter:
             on_done=lambda failures: None,
             clock=clock,
             backoff=backoff(),
-            gather_s=GIVE_UP_GATHER_S,
+            batch_delay_s=GIVE_UP_BATCH_DELAY_S,
         )
 
     def joined(self, incarnation: int) -> None:
@@ -109,7 +109,7 @@ class Reporter:
 
     def report_new(self, report: HandleReport) -> None:
         """Report a new handle, unless the state already shows the same condition, which is the common case."""
-        if self._reports.holds(report.token) or self._is_news(report):
+        if self._reports.holds(report.token) or self._has_changed(report):
             self._reports.put(report)
 
     def takes_over(self) -> None:
@@ -135,7 +135,7 @@ class Reporter:
         assignment = state.assignments.get((report.resource, report.slot))
         return assignment is not None and assignment.target is not None
 
-    def _is_news(self, report: HandleReport) -> bool:
+    def _has_changed(self, report: HandleReport) -> bool:
         assignment = self._cluster.state.assignments.get((report.resource, report.slot))
         claim = assignment.holder_under(report.token) if assignment is not None else None
         if assignment is None or claim is None:

@@ -56,7 +56,7 @@ ASSESS_MIN_S = 20.0
 # A node is impaired by failures at this many third parties. If other resources work on it, at least as many resources
 # must fail, and this fraction of those that it holds.
 FAILURES_MIN = 3
-FAILURES_PART = 0.1
+FAILURES_FRACTION = 0.1
 
 # Limits on the work of one check.
 _CASES_MAX = 100
@@ -73,7 +73,7 @@ class _Case:
     Attributes:
         in_app: Whether it failed in the application's own code.
         counts: False if that may have been an outage of the application on all nodes.
-        works_since: When it was opened on another node, or None if it isn't open.
+        healthy_since: When it was opened on another node, or None if it isn't open.
         first_try_ms: The first retry time that another node reported for it, or 0.
         is_pending: Whether its next holder has yet to show that it works or fails.
     """
@@ -85,7 +85,7 @@ class _Case:
     at: float
     in_app: bool
     counts: bool
-    works_since: float | None = None
+    healthy_since: float | None = None
     first_try_ms: int = 0
     is_pending: bool = True
 
@@ -196,7 +196,7 @@ class SelfCheck:
                 or record.suspension is not None
                 or (holder is not None and self._fails(case.resource, holder))
             )
-            case.works_since = None if not works else now if case.works_since is None else case.works_since
+            case.healthy_since = None if not works else now if case.healthy_since is None else case.healthy_since
             case.is_pending = case.is_pending and not fails and not _works_elsewhere(case, now)
             in_outage = case.at >= self._checked_at and case.third_party in down
             if record is None or (case.probe is None and (fails or in_outage)):
@@ -232,7 +232,7 @@ class SelfCheck:
         """Return when this node last opened a resource that is still open, or delivered an event, by third party."""
         worked: dict[str, float] = {}
         for handle in islice(self._handles(), _SAMPLE):
-            record, since = self._cluster.state.records.get(handle.key[0]), handle.works_since
+            record, since = self._cluster.state.records.get(handle.key[0]), handle.healthy_since
             if record is not None and since is not None and (handle.stable or not stable):
                 if record.definition.topics and handle.hold is not None:
                     since = handle.hold.meter.last_at or since
@@ -249,12 +249,12 @@ class SelfCheck:
         """Return whether the resources at all other third parties are too few to fill this node's share."""
         sample = self._sample()
         others = sum(self._third_party_of(definition) not in third_parties for definition in sample)
-        return others * sum(node.lives for node in list(self._cluster.state.nodes.values())) < len(sample)
+        return others * sum(node.is_alive for node in list(self._cluster.state.nodes.values())) < len(sample)
 
     async def _assess(self, now: float) -> None:
         """Report this node as impaired if there is enough evidence, or as healthy if no more is expected."""
         self._cases = {name: case for name, case in self._cases.items() if now - case.at < EVIDENCE_S}
-        evidence = self._weigh(now)
+        evidence = self._filter_evidence(now)
         if self._is_enough(evidence):
             reached = await self._reached(evidence)
             self._drop(case for case in list(self._cases.values()) if case.third_party in reached)
@@ -279,7 +279,7 @@ class SelfCheck:
             if (not waits or now >= self._assess_by) and await self._propose(Assess(self._node, self._incarnation())):
                 self._assess_by = None
 
-    def _weigh(self, now: float) -> list[_Case]:
+    def _filter_evidence(self, now: float) -> list[_Case]:
         """Drop the cases that a later success on this node refutes, and return the others that are evidence."""
         cases = [case for case in self._cases.values() if _works_elsewhere(case, now)]
         working = self._working_here() if cases else {}
@@ -297,7 +297,7 @@ class SelfCheck:
         if not self._working_here():
             return len(evidence) >= 2 or any(case.probe is not None for case in evidence)
         held = self._cluster.state.held_count(self._node, self._incarnation())
-        return len(evidence) >= max(FAILURES_MIN, min(FAILURES_PART * held, _CASES_MAX / 2))
+        return len(evidence) >= max(FAILURES_MIN, min(FAILURES_FRACTION * held, _CASES_MAX / 2))
 
     def _drop(self, cases: Iterable[_Case]) -> None:
         for case in cases:
@@ -316,7 +316,7 @@ class SelfCheck:
     async def _recover(self, impairment: Impairment, now: float) -> None:
         """End the impairment if the trial or another third party works here, or start a trial if one is due."""
         handle = next((one for one in islice(self._handles(), _SAMPLE) if one.key[0] == self.trial), None)
-        passed = handle is not None and handle.stable and (self._trial_is_probed or handle.works_since is not None)
+        passed = handle is not None and handle.stable and (self._trial_is_probed or handle.healthy_since is not None)
         if passed or self._is_refuted(impairment):
             if await self._propose(Assess(self._node, self._incarnation())):
                 logger.info("this node can open resources again", extra=event("node.recovered", node=self._node))
@@ -382,7 +382,7 @@ class SelfCheck:
             if (
                 may_move
                 and self._may_give_up(record.definition)
-                and not Candidates(state).why_not(assignment, self._node)
+                and not Candidates(state).move_blocker(assignment, self._node)
             ):
                 return resource
         return ""
@@ -395,7 +395,7 @@ class SelfCheck:
 
 
 def _works_elsewhere(case: _Case, now: float) -> bool:
-    return case.works_since is not None and now - case.works_since >= STABLE_S
+    return case.healthy_since is not None and now - case.healthy_since >= STABLE_S
 
 
 async def _connects(probe: Probe) -> bool:

@@ -21,7 +21,7 @@ from pydrm.text.doc_pages import see
 
 logger = get_logger(__name__)
 
-LOOK_S = 5.0
+CHECK_INTERVAL_S = 5.0
 
 # Warn at most once per resource in this interval, in case the application's callbacks are always slow.
 QUIET_S = 600.0
@@ -50,10 +50,10 @@ class SlowCalls:
         self._executor_was_full = False
 
     async def run(self) -> None:
-        """Check every `LOOK_S` seconds until cancelled."""
+        """Check every `CHECK_INTERVAL_S` seconds until cancelled."""
         while True:
-            await self._clock.sleep(LOOK_S)
-            self._look(self._clock.now())
+            await self._clock.sleep(CHECK_INTERVAL_S)
+            self._check(self._clock.now())
             if not self._executor_was_full:
                 self._probe_executor()
 
@@ -74,7 +74,7 @@ class SlowCalls:
             with contextlib.suppress(RuntimeError):  # it has been shut down
                 self._probe = loop.run_in_executor(None, int)
 
-    def _look(self, now: float) -> None:
+    def _check(self, now: float) -> None:
         calls, before = self._fence.calls(), self._since
         self._since = {
             token: before[token] if token in before and before[token][0] is call else (call, now)

@@ -5,7 +5,7 @@ Rebalancing doesn't move a resource while another node's failure is remembered. 
 move to that node again. A node that lacks a callback gives up every resource that it is assigned, so each such move
 closes a working connection. Therefore:
 
-- The failure of another live node is remembered for `REMEMBERED_S`.
+- The failure of another live node is remembered for `RETENTION_S`.
 - The failure of a node that is down or has rejoined is forgotten once the resource is stable on this node.
 - If this node itself gave the resource up earlier, all failures are forgotten once it is stable. The third party must
   have been down, and while the failures are remembered, a single new one would trigger a quarantine.
@@ -23,7 +23,7 @@ from pydrm.system.clock import Clock
 
 # Longer than most rolling deploys. A resource is interrupted for an attempt on another node at most once in this
 # interval, and a node that has recovered gets its resources back after this long at the latest.
-REMEMBERED_S = 600.0
+RETENTION_S = 600.0
 
 
 class Stability:
@@ -50,10 +50,10 @@ class Stability:
                 await self._woken.wait()
             await self._clock.sleep(STABLE_S)
             for handle, since in list(self._since.items()):
-                if self._is_over(handle, since):
+                if self._has_ended(handle, since):
                     del self._since[handle]
 
-    def _is_over(self, handle: Handle, since: float) -> bool:
+    def _has_ended(self, handle: Handle, since: float) -> bool:
         """Mark *handle* as proven if it qualifies, and return whether it no longer needs watching."""
         state = self._cluster.state
         assignment = state.assignments.get(handle.key)
@@ -67,7 +67,7 @@ class Stability:
             return False
         here = (holder.node, holder.incarnation)
         elsewhere = any(state.is_current(incarnation) for incarnation in assignment.failed)
-        if elsewhere and here not in assignment.failed and self._clock.now() - since < REMEMBERED_S:
+        if elsewhere and here not in assignment.failed and self._clock.now() - since < RETENTION_S:
             return False
         handle.prove()
         return True

@@ -117,7 +117,7 @@ class Streaks:
     def _check(self, handle: Handle) -> None:
         del self._timers[handle]
         # An untested handle reports its first success, which starts the timer again.
-        opened_at = handle.works_since
+        opened_at = handle.healthy_since
         if handle.stage is not HandleStage.LIVE or handle.hold is None or opened_at is None:
             return
         kind, message_at = handle.hold.resource.kind, handle.hold.meter.last_at

@@ -18,8 +18,8 @@ from pydrm.core.sections import Section
 from pydrm.core.state.records.assignments import Assignment
 from pydrm.core.state.state import State
 from pydrm.engine.disk.local_disk import LocalDisk
-from pydrm.engine.disk.restore import Readout
-from pydrm.engine.disk.snapshots import Heading, Snapshot, snapshots_in
+from pydrm.engine.disk.restore import SnapshotReader
+from pydrm.engine.disk.snapshots import Snapshot, SnapshotHeader, snapshots_in
 from pydrm.errors import ConfigurationError
 
 _ATTEMPTS = 10
@@ -37,7 +37,7 @@ class _Checked:
     """
 
     snapshot: Snapshot
-    heading: Heading | None
+    heading: SnapshotHeader | None
     damage: str
 
 
@@ -98,19 +98,19 @@ def _check_all(directory: str) -> tuple[list[_Checked], State | None]:
 
 def _check(snapshot: Snapshot) -> tuple[_Checked, State | None]:
     """Read and check *snapshot*; also return its state if it is complete and all digests match."""
-    readout = Readout(LocalDisk(), snapshot)
+    snapshot_reader = SnapshotReader(LocalDisk(), snapshot)
     try:
-        for _ in readout.steps():
+        for _ in snapshot_reader.steps():
             pass
     except ConfigurationError as error:
         # Strip the "data_dir: " prefix; this command has no such setting.
         return _Checked(snapshot, None, str(error).removeprefix(f"{error.field}: ")), None
-    wrong = invariants.verify(readout.state)
-    if f"{readout.state.digest:032x}" != readout.heading.digest:
+    wrong = invariants.verify(snapshot_reader.state)
+    if f"{snapshot_reader.state.digest:032x}" != snapshot_reader.heading.digest:
         wrong.append("state digest mismatch")
     if wrong:
-        return _Checked(snapshot, readout.heading, f"{snapshot.path} is inconsistent: {'; '.join(wrong)}"), None
-    return _Checked(snapshot, readout.heading, ""), readout.state
+        return _Checked(snapshot, snapshot_reader.heading, f"{snapshot.path} is inconsistent: {'; '.join(wrong)}"), None
+    return _Checked(snapshot, snapshot_reader.heading, ""), snapshot_reader.state
 
 
 def _flat(one: _Checked) -> dict[str, Any]:

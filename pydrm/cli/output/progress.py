@@ -22,12 +22,12 @@ class Progress:
         self._is_terminal = sys.stderr is not None and sys.stderr.isatty()
         self._is_shown = False
 
-    def show(self, doing: str, done: int) -> None:
-        """Update the bar to the count *done*, labelled with *doing* (such as "adding")."""
+    def show(self, action_label: str, done: int) -> None:
+        """Update the bar to the count *done*, labelled with *action_label* (such as "adding")."""
         if self._is_terminal:
             filled = WIDTH * done // self._total
             bar = "#" * filled + "." * (WIDTH - filled)
-            print(f"\r{doing} [{bar}] {done:,} of {self._total:,}\x1b[K", end="", file=sys.stderr, flush=True)
+            print(f"\r{action_label} [{bar}] {done:,} of {self._total:,}\x1b[K", end="", file=sys.stderr, flush=True)
             self._is_shown = True
 
     def __enter__(self) -> Self:

@@ -111,7 +111,7 @@ def _move_off_full_node(draft: Draft, candidates: Candidates, assignment: Assign
         name for name in candidates.nodes if name not in excluded and candidates.room(assignment.group, name) > 0
     ]
     if with_room and assignment.phase is Phase.HELD:
-        candidates.take_room(assignment.group, with_room[0])
+        candidates.reserve_capacity(assignment.group, with_room[0])
         draft.apply_trigger(assignment.key, Trigger.MOVED, Cause.FULL)
 
 

@@ -41,7 +41,7 @@ def disagreeing(state: State, config: str) -> list[str]:
     running = sorted(
         name
         for name, node in dict(state.nodes).items()
-        if node.lives
+        if node.is_alive
         and (
             (capabilities := state.capabilities.get(name)) is None
             or capabilities.incarnation != node.incarnation
@@ -58,8 +58,8 @@ def disagreeing(state: State, config: str) -> list[str]:
 def outnumbering(state: State, config: str) -> list[Incarnation]:
     """Return the nodes without a lease that had another digest, if there are at least as many as running nodes."""
     nodes = list(state.nodes.values())
-    down = [(node.name, node.incarnation) for node in nodes if not node.lives and _differs(state, node.name, config)]
-    return sorted(down) if len(down) >= sum(node.lives for node in nodes) else []
+    down = [(node.name, node.incarnation) for node in nodes if not node.is_alive and _differs(state, node.name, config)]
+    return sorted(down) if len(down) >= sum(node.is_alive for node in nodes) else []
 
 
 def _differs(state: State, node: str, config: str) -> bool:
@@ -69,7 +69,7 @@ def _differs(state: State, node: str, config: str) -> bool:
 
 def without_setting(state: State) -> list[str]:
     """Return the running nodes and the voters that have reported no digest."""
-    names = [name for name, node in dict(state.nodes).items() if node.lives]
+    names = [name for name, node in dict(state.nodes).items() if node.is_alive]
     names += [voter.name for voter in state.settings.voters] if state.settings is not None else []
     return sorted(
         {name for name in names if (capabilities := state.capabilities.get(name)) is None or not capabilities.config}

@@ -32,6 +32,6 @@ def current(state: State, name: str, incarnation: int) -> Node | Rejected:
     node = state.nodes.get(name)
     if node is None or node.incarnation != incarnation:
         return Rejected(Reason.SUPERSEDED, f"{name} is at incarnation {node.incarnation if node else 0}")
-    if not node.lives:
+    if not node.is_alive:
         return Rejected(Reason.EXPIRED, f"incarnation {incarnation} of {name} has ended")
     return node

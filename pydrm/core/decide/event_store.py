@@ -98,7 +98,7 @@ def decide_publish(state: State, command: Publish) -> Decision:
     if wanted:
         size = len(command.payload)
         is_fair = protocol_active(state.settings, Since.BACKLOG_EVICTION)
-        full = draft.make_room_fairly(size, wanted) if is_fair else draft.make_room(size, len(wanted))
+        full = draft.free_space_fairly(size, wanted) if is_fair else draft.free_space(size, len(wanted))
         if full:
             return rejected(Reason.FULL, full)
         draft.changes.append(EventKept(Event(number, command.id, command.topic, command.payload, command.content_type)))
@@ -328,7 +328,7 @@ class EventStoreDraft:
         if self._dead > events.DEAD_MAX:
             self._drop_oldest_dead()
 
-    def make_room(self, payload_bytes: int, deliveries: int) -> str:
+    def free_space(self, payload_bytes: int, deliveries: int) -> str:
         """Drop dead letters until one more event fits. Return "", or an error message if it still does not fit."""
         usage = _Usage(self._state, payload_bytes, deliveries)
         for _ in range(_DROPPED_MAX):
@@ -337,8 +337,8 @@ class EventStoreDraft:
             usage.drop(key[1])
         return usage.full()
 
-    def make_room_fairly(self, payload_bytes: int, recipients: Sequence[str]) -> str:
-        """Like `make_room`, but also shorten backlogs if necessary. Since protocol 3."""
+    def free_space_fairly(self, payload_bytes: int, recipients: Sequence[str]) -> str:
+        """Like `free_space`, but also shorten backlogs if necessary. Since protocol 3."""
         event_store, usage = self._event_store, _Usage(self._state, payload_bytes, len(recipients))
         if not usage.full():
             return ""
@@ -371,20 +371,20 @@ class EventStoreDraft:
         backlogs = len(event_store.backlog_lengths.sizes) - len(event_store.defunct_lengths.sizes)
         backlogs += sum(name in event_store.defunct or not event_store.backlog(name) for name in recipients)
 
-        def least_bytes(name: str) -> int:
+        def min_bytes(name: str) -> int:
             return events.PAYLOADS_BYTES_MAX // backlogs - (payload_bytes if name in gaining else 0)
 
-        def least_length(name: str) -> int:
+        def min_length(name: str) -> int:
             limit = events.EVENTS_MAX if usage.events_full() else events.DELIVERIES_MAX
             # The ranking does not reflect the deliveries that were dropped to free bytes.
             return limit // backlogs - (name in gaining) + for_bytes.get(name, 0)
 
         self._shorten(event_store.defunct_bytes, usage.bytes_full, usage, dropped)
-        self._shorten(event_store.backlog_bytes, usage.bytes_full, usage, dropped, least_bytes)
+        self._shorten(event_store.backlog_bytes, usage.bytes_full, usage, dropped, min_bytes)
         if not usage.bytes_full():
             for_bytes = dict(dropped)
             self._shorten(event_store.defunct_lengths, usage.full, usage, dropped)
-            self._shorten(event_store.backlog_lengths, usage.full, usage, dropped, least_length)
+            self._shorten(event_store.backlog_lengths, usage.full, usage, dropped, min_length)
 
     def _shorten(
         self,

@@ -181,7 +181,7 @@ def _next_to_remove(assignment: Assignment, context: Context) -> Assignment | No
     return _wait(assignment, context) if context.following else _gone(assignment, context)
 
 
-def _gone_by_force(assignment: Assignment, context: Context) -> Assignment | None:
+def _force_removed(assignment: Assignment, context: Context) -> Assignment | None:
     """Continue a removal after a forced release, without waiting for excluded nodes."""
     return _next_to_remove(assignment, context) if assignment.target or context.following else None
 
@@ -248,7 +248,7 @@ TABLE: dict[tuple[Phase, Trigger], Cell] = {
     (Phase.REMOVING, Trigger.MOVED): IGNORED,
     (Phase.REMOVING, Trigger.UPDATED): IGNORED,
     (Phase.REMOVING, Trigger.REMOVED): IGNORED,
-    (Phase.REMOVING, Trigger.FORCED): _forced(_gone_by_force),
+    (Phase.REMOVING, Trigger.FORCED): _forced(_force_removed),
     (Phase.REMOVING, Trigger.GIVEN_UP): IGNORED,
     (Phase.REMOVING, Trigger.SUSPENDED): IGNORED,
     (Phase.REMOVING, Trigger.RESUMED): IGNORED,

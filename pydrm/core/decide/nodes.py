@@ -44,14 +44,14 @@ def decide_join(state: State, command: Join) -> Decision:
         return Decision(rejection)
     old = state.nodes.get(command.node)
     if old is not None and old.nonce == command.nonce:
-        if old.lives:
+        if old.is_alive:
             return Decision(Done(number=old.incarnation))
         return rejected(Reason.STALE, "the lease of this process has ended")
     if command.replaces != (old.incarnation if old else 0):
         return rejected(Reason.STALE, f"{command.node} is at incarnation {old.incarnation if old else 0}")
     changes: list[Change] = []
     rebalance_state = state.rebalance_state
-    if old is not None and old.lives:
+    if old is not None and old.is_alive:
         if not command.directory or command.directory != old.directory:
             return rejected(Reason.LEASE_RUNNING, f"the lease of {command.node}'s former process has not ended")
         changes += end_lease(old)
@@ -219,7 +219,7 @@ def decide_forget_node(state: State, command: ForgetNode) -> Decision:
         return rejected(Reason.STALE, f"{node.name} is at incarnation {node.incarnation}")
     if state.settings is not None and state.settings.voter(node.name) is not None:
         return rejected(Reason.INVALID, f"{node.name} has a vote: pydrm nodes remove {node.name}")
-    if node.lives:
+    if node.is_alive:
         return rejected(Reason.INVALID, f"{node.name} is alive: stop it first")
     if node.name in _with_handles(state):
         return rejected(Reason.INVALID, f"{node.name} may still have resources open; try again when others hold them")
@@ -236,7 +236,7 @@ def surplus(state: State, joining: str) -> tuple[Change, ...]:
     if settings is None or not protocol_active(settings, Since.FORGET_NODES) or len(state.nodes) <= LEFT_KEPT:
         return ()
     kept = {joining, *(voter.name for voter in settings.voters)}
-    left = [node for node in state.nodes.values() if not node.lives and node.name not in kept]
+    left = [node for node in state.nodes.values() if not node.is_alive and node.name not in kept]
     if len(left) <= LEFT_KEPT:
         return ()
     busy = _with_handles(state)

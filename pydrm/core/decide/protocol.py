@@ -39,7 +39,7 @@ def exceeds(settings: Settings | None) -> bool:
     return settings is not None and settings.protocol > PROTOCOL
 
 
-def raisable(state: State) -> int | None:
+def upgrade_target(state: State) -> int | None:
     """
     Return the highest protocol that every node supports, or None if it is not above the active one.
 
@@ -51,8 +51,8 @@ def raisable(state: State) -> int | None:
     if settings is None:
         return None
     voters = [state.nodes.get(voter.name) for voter in settings.voters]
-    living = [node for node in state.nodes.values() if node.lives]
-    highest = min([PROTOCOL, *(node.protocol if node is not None else 0 for node in (*voters, *living))])
+    alive_nodes = [node for node in state.nodes.values() if node.is_alive]
+    highest = min([PROTOCOL, *(node.protocol if node is not None else 0 for node in (*voters, *alive_nodes))])
     return highest if highest > settings.protocol else None
 
 

@@ -49,7 +49,7 @@ def decide_add(state: State, command: AddResources, *, from_config: bool = False
     if isinstance(owner, Rejected):
         return Decision(owner)
     draft = Draft(state)
-    newcomers: list[Assignment] = []
+    new_resources: list[Assignment] = []
     foreign = []
     done = {"created": 0, "updated": 0, "unchanged": 0}
     is_seeded = command.if_absent and not owner and protocol_active(state.settings, Since.CONFIGURED_RESOURCES)
@@ -60,8 +60,8 @@ def decide_add(state: State, command: AddResources, *, from_config: bool = False
             continue
         is_as_given = given.source == owner and given.configured == configured
         definition = given if is_as_given else replace(given, source=owner, configured=configured)
-        done[_add_one(state, draft, newcomers, definition, command.if_absent)] += 1
-    admit(state, draft, newcomers)
+        done[_add_one(state, draft, new_resources, definition, command.if_absent)] += 1
+    admit(state, draft, new_resources)
     response = Done(
         created=done["created"], updated=done["updated"], unchanged=done["unchanged"], foreign=tuple(foreign)
     )
@@ -95,14 +95,16 @@ def _may_write(source: str, record: Record) -> bool:
     return record.owner == source or (source == APPLIED and (record.following or record.definition).configured)
 
 
-def _add_one(state: State, draft: Draft, newcomers: list[Assignment], definition: Definition, if_absent: bool) -> str:
+def _add_one(
+    state: State, draft: Draft, new_resources: list[Assignment], definition: Definition, if_absent: bool
+) -> str:
     key = (definition.id, 0)
     record = state.records.get(definition.id)
     if record is None:
         draft.define(Record(definition, revision=draft.number()))
         draft.restore_checkpoint(definition)
         ticket, group = draft.number(), definition.group
-        newcomers.append(Assignment(definition.id, 0, Phase.WAITING, definition.weight, ticket=ticket, group=group))
+        new_resources.append(Assignment(definition.id, 0, Phase.WAITING, definition.weight, ticket=ticket, group=group))
         return "created"
     assignment = state.assignments[key]
     if assignment.phase is Phase.REMOVING:
@@ -214,9 +216,9 @@ def decide_move(state: State, command: Move) -> Decision:
     if stays and assignment.previous:
         return Decision(Done(unchanged=1))
     candidates = Candidates(state)
-    why_not = "" if stays else candidates.why_not(assignment, command.node)
-    if why_not:
-        return rejected(Reason.INVALID, f"{command.node} cannot hold {command.resource}: {why_not}")
+    move_blocker = "" if stays else candidates.move_blocker(assignment, command.node)
+    if move_blocker:
+        return rejected(Reason.INVALID, f"{command.node} cannot hold {command.resource}: {move_blocker}")
     draft = Draft(state)
     if not stays:
         target = Holder(command.node, candidates.nodes[command.node].incarnation, draft.number(), record.revision)

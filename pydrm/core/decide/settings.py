@@ -119,14 +119,14 @@ def decide_raise_protocol(state: State, command: RaiseProtocol) -> Decision:
     behind = [
         f"{name} speaks protocol {node.protocol}"
         for name, node in sorted(state.nodes.items())
-        if node.protocol < command.to and (node.lives or settings.voter(name) is not None)
+        if node.protocol < command.to and (node.is_alive or settings.voter(name) is not None)
     ]
     # A voter that never joined follows the log as well, and its version is unknown.
     absent = [voter.name for voter in settings.voters if voter.name not in state.nodes]
-    ways_out = [f"{', '.join(behind)}: install a newer pydrm there and start it first"] if behind else []
-    ways_out += [f"{name} has a vote and never joined: start it, or pydrm nodes remove {name}" for name in absent]
-    if ways_out:
-        return rejected(Reason.UNSUPPORTED, "; ".join(ways_out))
+    remedies = [f"{', '.join(behind)}: install a newer pydrm there and start it first"] if behind else []
+    remedies += [f"{name} has a vote and never joined: start it, or pydrm nodes remove {name}" for name in absent]
+    if remedies:
+        return rejected(Reason.UNSUPPORTED, "; ".join(remedies))
     needed = Since.PLACEMENT_CONSTRAINTS
     was_older = settings.protocol < needed and not seen_since(state, 1, needed)
     return Decision(Done(), (SettingsChanged(replace(settings, protocol=command.to), was_older),))

@@ -103,15 +103,15 @@ def decide_give_up(state: State, command: GiveUp) -> Decision:
         assignment = held[0]
         if failure.streak is not None:
             record_streak(state, draft, assignment, failure.streak)
-        living = tuple([incarnation for incarnation in assignment.failed if state.is_current(incarnation)])
+        alive_nodes = tuple([incarnation for incarnation in assignment.failed if state.is_current(incarnation)])
         if is_new and failure.failing_s >= ROUND_S:
-            living = ()
-        if living != assignment.failed:
-            assignment = replace(assignment, failed=living)
+            alive_nodes = ()
+        if alive_nodes != assignment.failed:
+            assignment = replace(assignment, failed=alive_nodes)
             draft.change(assignment, Cause.GIVEN_UP)
         if _may_be_tried_elsewhere(state, assignment, node.name):
             draft.apply_trigger(key, Trigger.GIVEN_UP, Cause.GIVEN_UP)
-            must_assess = must_assess or mine not in living
+            must_assess = must_assess or mine not in alive_nodes
         elif not (is_new and failure.failing_s):
             duration_ms = max(command.quarantine_ms, 0)
             reason = failure.reason.partition("\n")[0] if state.history.is_kept else failure.reason

@@ -34,7 +34,7 @@ class Ages:
     """Computes how long ago numbers were allocated, using the latest clock readings in *state*."""
 
     def __init__(self, state: State) -> None:
-        clocks = _of_majority(state, state.clocks)
+        clocks = _quorum_readings(state, state.clocks)
         self.marks = state.marks if clocks else ()
         self._now_ms = clocks[(len(clocks) - 1) // 2] if clocks else 0
         self._numbers = [number for number, _ in self.marks]
@@ -47,7 +47,7 @@ class Ages:
 
 def after_renewal(state: State, renewal: Renew) -> tuple[Change, ...]:
     """Return the change to the marks, if any, when *renewal* is applied to *state*."""
-    clocks = _of_majority(state, {**state.clocks, renewal.node: renewal.wall_ms})
+    clocks = _quorum_readings(state, {**state.clocks, renewal.node: renewal.wall_ms})
     if not clocks or not protocol_active(state.settings, Since.DURABLE_TIMERS):
         return ()
     marks, median_ms = state.marks, clocks[len(clocks) // 2]
@@ -63,7 +63,7 @@ def after_renewal(state: State, renewal: Renew) -> tuple[Change, ...]:
     return (TimeMarked(marks),) if marks is not state.marks else ()
 
 
-def _of_majority(state: State, clocks: Mapping[str, int]) -> list[int]:
+def _quorum_readings(state: State, clocks: Mapping[str, int]) -> list[int]:
     """Return the sorted readings in *clocks*, or none if they are fewer than a quorum."""
     enough = state.settings is not None and 2 * len(clocks) > len(state.settings.voters)
     return sorted(clocks.values()) if enough else []

@@ -119,7 +119,7 @@ class EventStore:
                 if self._ended:
                     self._ended.pop()
                 for event_number in events:
-                    self._unrefer(event_number)
+                    self._decrement_references(event_number)
             case IdRemembered(published=published):
                 self.published.put(published.id, published)
                 return published.number
@@ -156,7 +156,7 @@ class EventStore:
         if old is None:
             self.references[number] = self.references.get(number, 0) + 1
         elif old.died:
-            self._forget_death(old)
+            self._remove_dead_letter(old)
         if change := (not delivery.died) - (old is not None and not old.died):
             self._count_backlog(resource, number, change)
         if delivery.died:
@@ -184,10 +184,10 @@ class EventStore:
         old = self.by_subscription.drop(resource, number)
         assert old is not None
         if old.died:
-            self._forget_death(old)
+            self._remove_dead_letter(old)
         else:
             self._count_backlog(resource, number, -1)
-        self._unrefer(number)
+        self._decrement_references(number)
 
     def _count_backlog(self, resource: str, number: int, change: int) -> None:
         size = change * len(self.events[number].payload)
@@ -205,7 +205,7 @@ class EventStore:
         if self.dead_on.get(resource):
             for delivery in deliveries.values():
                 if delivery.died:
-                    self._forget_death(delivery)
+                    self._remove_dead_letter(delivery)
         # Freeing 100,000 records at once would pause the node, so a cleanup frees them later.
         self._ended.append(deliveries)
         events = tuple(deliveries)
@@ -215,7 +215,7 @@ class EventStore:
             number += 1
         return number - 1
 
-    def _forget_death(self, delivery: Delivery) -> None:
+    def _remove_dead_letter(self, delivery: Delivery) -> None:
         del self.dead[delivery.died]
         left = self.dead_on[delivery.resource] - 1
         if left:
@@ -223,7 +223,7 @@ class EventStore:
         else:
             del self.dead_on[delivery.resource]
 
-    def _unrefer(self, number: int) -> None:
+    def _decrement_references(self, number: int) -> None:
         left = self.references[number] - 1
         if left:
             self.references[number] = left

@@ -28,13 +28,13 @@ from pydrm.core.commands.settings import NoteFounding
 from pydrm.core.state.state import State
 from pydrm.engine.discovery import bootstrap
 from pydrm.engine.discovery.pods import (
+    DiscardState,
     Found,
     ListPods,
     Pod,
     PodListFailed,
     Port,
     Role,
-    StartAfresh,
     Wait,
     check_empty,
     decide,
@@ -128,14 +128,16 @@ class AutoBootstrap:
         probed, pods = await self._probe_pods(listed or [], everyone=not has_quorum)
         leader, cluster_id = probed.leader_to_join(), probed.found[mine].cluster_id
         # A leader that a member cannot follow, because its cluster is another one.
-        rivals = probed.members(leader.cluster_id) if leader and cluster_id not in ("", leader.cluster_id) else {}
-        has_leader = has_quorum or (leader is not None and not rivals)
+        rival_members = (
+            probed.members(leader.cluster_id) if leader and cluster_id not in ("", leader.cluster_id) else {}
+        )
+        has_leader = has_quorum or (leader is not None and not rival_members)
         if listed is not None:
             pods = pods if has_leader else await _with_ports(pods, probed, mine)
             self._record_departures(pods)
         addresses = _addresses(expected(pods, mine), mine)
         self.may_join = self.may_join or mine in (*probed.listed, *addresses)
-        self.may_discard = not rivals.keys().isdisjoint(addresses)
+        self.may_discard = not rival_members.keys().isdisjoint(addresses)
         self._is_current = listed is not None
         self._needs_list = not has_leader or not (self.may_join or cluster_id)
         if has_leader or cluster_id != self._cluster_id:
@@ -168,7 +170,7 @@ class AutoBootstrap:
         elif self._clock.now() < self._acts_at + _STAGGER_S * sum(address < mine for address in probed.listed):
             verb = "recovered" if isinstance(step, Found) and step.spec.recovers else "formed"
             self._report(f"the cluster will be {verb} automatically, after the pods' termination grace period")
-        elif isinstance(step, StartAfresh):
+        elif isinstance(step, DiscardState):
             self._discard(f"no replica has the state of cluster {self._cluster_id}")
         else:
             try:
@@ -184,7 +186,7 @@ class AutoBootstrap:
         again = await _with_ports(await self._list(), probed, mine)
         if _identities(expected(again, mine)) != _identities(pods):
             raise Unavailable("the pods have changed")
-        skipped = [pod.name for pod in again if pod.role is Role.LOOKALIKE and pod.has_started]
+        skipped = [pod.name for pod in again if pod.role is Role.SIMILAR and pod.has_started]
         if skipped and not spec.recovers:
             message = "pod %s looks like a replica, but did not respond as one. Check that it belongs to another app"
             _log.warning(message, printable(min(skipped)), extra=event("cluster.pods"))
@@ -264,7 +266,7 @@ class AutoBootstrap:
         except PodListFailed as error:
             self._list_at = self._clock.now() + error.retry_s
             raise
-        if not self._warned and (odd := [pod.name for pod in pods if pod.role in (Role.DOUBTFUL, Role.BYSTANDER)]):
+        if not self._warned and (odd := [pod.name for pod in pods if pod.role in (Role.UNCERTAIN, Role.UNRELATED)]):
             self._warned = True
             message = (
                 "`pod_selector` selects pod %s, which doesn't look like a replica. Narrow the selector, or declare the "

@@ -123,10 +123,10 @@ def plan_recovery(probed: ProbeResults) -> tuple[ClusterSpec, str, list[str]]:
         raise _rejection(f"cluster {former} has quorum and needs no recovery")
     _reject_if_it_can_elect(former, survivors.values())
     # A stopping survivor would exit with the only copy of the new cluster's state.
-    able = {at: one for at, one in survivors.items() if one.revision and not one.stopping}
-    if not able:
+    eligible = {at: one for at, one in survivors.items() if one.revision and not one.stopping}
+    if not eligible:
         raise _rejection(f"no survivor of {former} can take over. Restart them, then: pydrm init --replicas N")
-    address, chosen = max(able.items(), key=lambda item: (item[1].log_end, item[1].role == "voter", item[1].node))
+    address, chosen = max(eligible.items(), key=lambda item: (item[1].log_end, item[1].role == "voter", item[1].node))
     known = {voter.name: voter.address for voter in _newest_voters(survivors.values())}
     known |= {name: at for one in survivors.values() for name, at in one.nodes}
     unreachable = [f"{name} ({at})" for name, at in sorted(known.items()) if name not in names]

@@ -66,8 +66,10 @@ class ProbeResults(msgspec.Struct, frozen=True):
         """Return why the restarted replica *me* cannot be sure that its cluster is still the only one, or ""."""
         found = self.found.values()
         others = [one for one in found if one.cluster_id not in ("", me.cluster_id)]
-        if twins := [one.address for one in found if one.replica_id == me.replica_id and one.address != me.address]:
-            return f"the replica at {twins[0]} runs on a copy of its data directory. Delete all copies but one"
+        if duplicates := [
+            one.address for one in found if one.replica_id == me.replica_id and one.address != me.address
+        ]:
+            return f"the replica at {duplicates[0]} runs on a copy of its data directory. Delete all copies but one"
         if any(one.has_promised for one in found):
             return "an init or a recover is in progress"
         if me.cluster_id not in self.cluster_ids:

@@ -32,7 +32,7 @@ _NETWORK_FILE_SYSTEMS = (
 
 # With less free space than this, `check_room` tries to write. Some of what statvfs(3) reports may be for root only, or
 # for the file system itself.
-_LITTLE_ROOM_BYTES = SEGMENT_BYTES
+_LOW_SPACE_BYTES = SEGMENT_BYTES
 
 # A process that fills a disk often writes large chunks, and leaves some space free when one of them fails.
 _PROBE = b"x" * 128 * 1024
@@ -151,7 +151,7 @@ class _FlockedDirectory:
         return descriptor
 
     def check_room(self) -> None:
-        if self._has_much_room():
+        if self._has_ample_space():
             return
         # Probe inside the lock file, because a separate file would need an inode too and could be left behind by a
         # crash.
@@ -163,12 +163,12 @@ class _FlockedDirectory:
         finally:
             os.ftruncate(self._descriptor, size)
 
-    def _has_much_room(self) -> bool:
+    def _has_ample_space(self) -> bool:
         try:
             space = os.fstatvfs(self._descriptor)
         except OSError:
             return False
-        return space.f_bavail * space.f_frsize >= _LITTLE_ROOM_BYTES
+        return space.f_bavail * space.f_frsize >= _LOW_SPACE_BYTES
 
     def release(self) -> None:
         unreserve(self)

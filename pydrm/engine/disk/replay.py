@@ -115,8 +115,10 @@ class Replay(msgspec.Struct):
         """Check the log against the (index, term) of the newest snapshot. Raises ValueError if they conflict."""
         index, term = newest or (0, 0)
         if self.snapshot > index:
-            there_is = f"the newest good one is of entry {index}" if newest else "there is none"
-            raise ValueError(f"the snapshot that it continues from, of entry {self.snapshot}, is missing; {there_is}")
+            fallback_text = f"the newest good one is of entry {index}" if newest else "there is none"
+            raise ValueError(
+                f"the snapshot that it continues from, of entry {self.snapshot}, is missing; {fallback_text}"
+            )
         # `commit_index` is never less than the first entry, which an empty log does not have yet.
         first = self.base[0]
         if first < index <= min(self.commit_index, self.last[0]):

@@ -1,7 +1,8 @@
 """
 Restores a state from a snapshot file.
 
-`Readout` reads incrementally, `restored` does so without blocking the loop, and `restore_newest` is used at startup.
+`SnapshotReader` reads incrementally, `restored` does so without blocking the loop, and `restore_newest` is used at
+startup.
 """
 
 from __future__ import annotations
@@ -14,17 +15,17 @@ from pydrm.core.snapshot import Restoring
 from pydrm.core.state.state import State
 from pydrm.engine.disk.data_directory import DataDirectory
 from pydrm.engine.disk.disk import Files
-from pydrm.engine.disk.snapshots import Heading, Snapshot, SnapshotDamaged, Snapshots, blocks
+from pydrm.engine.disk.snapshots import Snapshot, SnapshotDamaged, SnapshotHeader, Snapshots, blocks
 from pydrm.errors import ConfigurationError, Outdated
 from pydrm.system.log import event, get_logger
 
 _log = get_logger("pydrm.engine.restore")
 
 
-class Readout:
+class SnapshotReader:
     """An incremental snapshot reader. `heading` is set after the first of the `steps`, and `state` after the last."""
 
-    heading: Heading
+    heading: SnapshotHeader
     state: State
 
     def __init__(self, files: Files, snapshot: Snapshot) -> None:
@@ -44,7 +45,7 @@ class Readout:
         snapshot = self._snapshot
         pieces = blocks(self._files, snapshot.path)
         heading = next(pieces)
-        assert isinstance(heading, Heading)
+        assert isinstance(heading, SnapshotHeader)
         self.heading = heading
         if (heading.index, heading.term) != (snapshot.index, snapshot.term):
             what = f"it ends at entry {heading.index}, which does not match its file name"
@@ -67,7 +68,7 @@ class Readout:
         self.state = restoring.state
 
 
-async def restored(snapshots: Snapshots, snapshot: Snapshot) -> tuple[Heading, State]:
+async def restored(snapshots: Snapshots, snapshot: Snapshot) -> tuple[SnapshotHeader, State]:
     """
     Return the content of *snapshot*, yielding to the loop between steps.
 
@@ -76,10 +77,10 @@ async def restored(snapshots: Snapshots, snapshot: Snapshot) -> tuple[Heading, S
         Outdated: The state needs a newer version of pydrm.
         OSError: It cannot be read.
     """
-    readout = Readout(snapshots.files, snapshot)
-    for _ in readout.steps():
+    snapshot_reader = SnapshotReader(snapshots.files, snapshot)
+    for _ in snapshot_reader.steps():
         await asyncio.sleep(0)
-    return readout.heading, readout.state
+    return snapshot_reader.heading, snapshot_reader.state
 
 
 async def restore_newest(directory: DataDirectory, state: State) -> tuple[int, int] | None:
@@ -111,6 +112,6 @@ async def restore_newest(directory: DataDirectory, state: State) -> tuple[int, i
                 f"was interrupted. Run it again: pydrm recover --force-new-cluster {snapshot.path.parent}"
             )
             raise ConfigurationError(message, field="data_dir")
-        state.become(found)
+        state.swap_with(found)
         return heading.index, heading.term
     return None

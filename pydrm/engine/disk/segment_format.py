@@ -154,22 +154,22 @@ def find_batches(path: Path, data: bytes, position: int, number: int, *, last: b
         position = found.end
 
 
-def _batch_at(data: bytes, position: int, number_least: int, number_most: int) -> Found | None:
+def _batch_at(data: bytes, position: int, number_min: int, number_max: int) -> Found | None:
     start = position + _BATCH.size
     if start > len(data):
         return None
     magic, length, number, crc = _BATCH.unpack_from(data, position)
     end = start + length
-    if magic != _BATCH_MAGIC or end > len(data) or not number_least <= number <= number_most:
+    if magic != _BATCH_MAGIC or end > len(data) or not number_min <= number <= number_max:
         return None
     body = memoryview(data)[start:end]
     return Found(position, end, body) if _crc(number, body) == crc else None
 
 
-def _any_batch_from(data: bytes, position: int, number_least: int) -> bool:
+def _any_batch_from(data: bytes, position: int, number_min: int) -> bool:
     found = data.find(_BATCH_MAGIC, position)
     while found >= 0:
-        if _batch_at(data, found, number_least, 2**64) is not None:
+        if _batch_at(data, found, number_min, 2**64) is not None:
             return True
         found = data.find(_BATCH_MAGIC, found + 1)
     return False

@@ -18,10 +18,10 @@ _log = get_logger(__name__)
 
 # A sync should take less than this fraction of the lease, and less than this time, because election timeouts do not
 # grow with the lease.
-_PART_OF_LEASE = 1 / 20
-_QUICK_S = 0.1
+_LEASE_FRACTION = 1 / 20
+_FAST_S = 0.1
 
-_WARN_AGAIN_S = 60.0
+_WARNING_INTERVAL_S = 60.0
 
 
 _KEPT = 5
@@ -40,11 +40,11 @@ class SlowDisk:
 
     def problem(self, now: float) -> str:
         """Return the last warning while it still applies, or ""."""
-        return self._problem if now - self._warned_at <= _WARN_AGAIN_S else ""
+        return self._problem if now - self._warned_at <= _WARNING_INTERVAL_S else ""
 
     def record(self, took_s: float, now: float) -> None:
         """Record a sync that finished at *now*, and warn if necessary."""
-        if took_s < self.quick_s:
+        if took_s < self.fast_s:
             return
         if now - took_s - self._slow_until > self._lease_ttl_s:
             self._slow_s = 0.0
@@ -53,10 +53,10 @@ class SlowDisk:
         if self._slow_s >= self._lease_ttl_s / 2:
             self._warn(f"a sync took {took_s:.2f} s", now)
 
-    def look(self, under_way_s: float, now: float) -> None:
+    def look(self, in_progress_s: float, now: float) -> None:
         """Warn if a sync has been running for too long."""
-        if under_way_s >= self._lease_ttl_s / 2:
-            self._warn(f"a sync has been running for {under_way_s:.1f} s", now)
+        if in_progress_s >= self._lease_ttl_s / 2:
+            self._warn(f"a sync has been running for {in_progress_s:.1f} s", now)
 
     @property
     def _lease_ttl_s(self) -> float:
@@ -64,17 +64,17 @@ class SlowDisk:
         return settings.lease_ttl_ms / 1000 if settings is not None else float("inf")
 
     @property
-    def quick_s(self) -> float:
+    def fast_s(self) -> float:
         """The longest acceptable sync, in seconds."""
-        return min(self._lease_ttl_s * _PART_OF_LEASE, _QUICK_S)
+        return min(self._lease_ttl_s * _LEASE_FRACTION, _FAST_S)
 
     def _warn(self, what: str, now: float) -> None:
-        if now - self._warned_at < _WARN_AGAIN_S:
+        if now - self._warned_at < _WARNING_INTERVAL_S:
             return
         self._warned_at = now
         self._problem = (
             f"the disk of {self._path} is slow: {what}. With lease_ttl = {self._lease_ttl_s:g} it should take less "
-            f"than {self.quick_s:.2g} s: if most voters have such disks, nodes lose their leases"
+            f"than {self.fast_s:.2g} s: if most voters have such disks, nodes lose their leases"
         )
         _log.warning("%s; %s", self._problem, see("limits"), extra=event("disk.slow"))
 
@@ -89,25 +89,25 @@ class FollowerLatency:
     """
 
     def __init__(self) -> None:
-        self._under_way: dict[str, tuple[int, float]] = {}
+        self._in_progress: dict[str, tuple[int, float]] = {}
         self._took_s: dict[str, deque[float]] = {}
 
     def sent(self, peer: str, index: int, now: float) -> None:
         """Record that entries up to *index* were sent to *peer*."""
-        self._under_way.setdefault(peer, (index, now))
+        self._in_progress.setdefault(peer, (index, now))
 
     def acknowledged(self, peer: str, index: int, now: float) -> None:
         """Record that *peer* has the entries up to *index* on disk."""
-        expected, sent_at = self._under_way.get(peer, (index + 1, now))
+        expected, sent_at = self._in_progress.get(peer, (index + 1, now))
         if index >= expected:
-            del self._under_way[peer]
+            del self._in_progress[peer]
             self._took_s.setdefault(peer, deque(maxlen=_KEPT)).append(now - sent_at)
 
     def forget(self, peer: str) -> None:
         """Forget *peer* after a disconnect, since it may be down and unable to lead."""
-        self._under_way.pop(peer, None)
+        self._in_progress.pop(peer, None)
         self._took_s.pop(peer, None)
 
-    def quicker_than(self, limit_s: float) -> list[str]:
+    def faster_than(self, limit_s: float) -> list[str]:
         """Return the peers whose recent acknowledgements all took less than *limit_s*."""
         return [peer for peer, took_s in self._took_s.items() if len(took_s) == _KEPT and max(took_s) < limit_s]

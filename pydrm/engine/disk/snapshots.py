@@ -4,7 +4,7 @@ Snapshot files, which hold the state at one log entry so that the log up to it c
     file    header, then blocks
     header  "pydrmsnp", version (u32)
     block   length of the body (u32), number of the block (u32), CRC-32 of number and body (u32), body
-            the first body is a `Heading`, each further one (section, records): see `core.snapshot`
+            the first body is a `SnapshotHeader`, each further one (section, records): see `core.snapshot`
             (msgpack; all other numbers are little-endian)
 
 A file is written from a state captured between two entries, while the log keeps growing. It appears atomically when it
@@ -47,7 +47,7 @@ class SnapshotDamaged(ConfigurationError):
         super().__init__(f"{path} is damaged at offset {offset}: {what}", field="data_dir")
 
 
-class Heading(msgspec.Struct, frozen=True):
+class SnapshotHeader(msgspec.Struct, frozen=True):
     """
     The first block of a snapshot.
 
@@ -142,7 +142,7 @@ def _by_index(snapshot: Snapshot) -> int:
     return snapshot.index
 
 
-def encoded(heading: Heading, captured: StateSnapshot) -> Iterator[bytes]:
+def encoded(heading: SnapshotHeader, captured: StateSnapshot) -> Iterator[bytes]:
     """Yield the content of a snapshot's file, in chunks that each take a few milliseconds to encode."""
     yield _HEADER.pack(_MAGIC, _VERSION) + _block(0, _encoder.encode(heading))
     number = 0
@@ -160,7 +160,7 @@ def _crc(number: int, body: bytes) -> int:
     return zlib.crc32(body, number)
 
 
-def blocks(files: Files, path: Path) -> Iterator[Heading | tuple[Section, list[msgspec.Struct]]]:
+def blocks(files: Files, path: Path) -> Iterator[SnapshotHeader | tuple[Section, list[msgspec.Struct]]]:
     """
     Yield the heading of the file at *path*, and then its records, block by block.
 
@@ -194,7 +194,7 @@ def blocks(files: Files, path: Path) -> Iterator[Heading | tuple[Section, list[m
         if len(body) < length or found != number or crc != _crc(number, body):
             raise SnapshotDamaged(path, offset, f"block {number} is corrupt")
         try:
-            yield msgspec.msgpack.decode(body, type=Heading) if number == 0 else _records(body)
+            yield msgspec.msgpack.decode(body, type=SnapshotHeader) if number == 0 else _records(body)
         except UNREADABLE as error:
             raise SnapshotDamaged(path, offset, f"block {number} cannot be read: {error}") from error
         number += 1

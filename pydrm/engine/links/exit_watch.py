@@ -234,7 +234,7 @@ class ExitWatch:
     def _record_exit(self, node: str, nonce: str) -> None:
         hello = self._transport.hello_of(node)
         if hello is not None and hello.nonce == nonce:
-            self._transport.link_anew(node)  # an unread heartbeat would postpone the election
+            self._transport.relink(node)  # an unread heartbeat would postpone the election
         self._exited(node, nonce, self._last_linked.get(node) == nonce)
 
     def _tell_peers(self, frame: Frame) -> None:

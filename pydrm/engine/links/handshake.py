@@ -56,7 +56,7 @@ def rejection_reason(mine: Hello, theirs: Hello, newest_boot: tuple[int, str] | 
         )
     return (
         _unformed_mismatch(mine, theirs)
-        or _amnesia(mine, theirs)
+        or _lost_state_reason(mine, theirs)
         or (_old_incarnation(theirs, newest_boot) if newest_boot is not None else "")
     )
 
@@ -95,7 +95,7 @@ def _unformed_mismatch(mine: Hello, theirs: Hello) -> str:
     return ""
 
 
-def _amnesia(mine: Hello, theirs: Hello) -> str:
+def _lost_state_reason(mine: Hello, theirs: Hello) -> str:
     newer = max((mine, theirs), key=lambda hello: (bool(hello.cluster_id), hello.members_revision))
     bound = dict(newer.members)
     for hello in (mine, theirs):

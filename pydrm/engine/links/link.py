@@ -122,9 +122,9 @@ class Link(asyncio.BufferedProtocol):
     def reject(self, reason: str) -> None:
         """Send the reason, and close the link."""
         self.send(Rejection(reason))
-        self.hang_up()
+        self.close_after_flush()
 
-    def hang_up(self) -> None:
+    def close_after_flush(self) -> None:
         """Close the link after flushing the write buffer."""
         # No TLS close_notify is needed against truncation: frames are length-prefixed, and lost requests are retried
         # anyway.
@@ -180,7 +180,7 @@ class Link(asyncio.BufferedProtocol):
             self._buffer += data if self.channel is None else self._decrypted(self.channel, data)
             self._force_close()
             if self.channel is not None and self.channel.ended:
-                self.hang_up()
+                self.close_after_flush()
         except (CodecError, TlsFailed, ValueError) as error:
             self._owner.link_failed(self, error)
 

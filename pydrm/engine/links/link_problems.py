@@ -15,7 +15,7 @@ from pydrm.system.log import event, get_logger
 
 _log = get_logger("pydrm.engine.complaints")
 
-_LOG_AGAIN_S = 60.0
+_LOG_INTERVAL_S = 60.0
 _LOGGED_MAX = 256
 _CHARACTERS_MAX = 500
 
@@ -51,10 +51,10 @@ class LinkProblems:
     def log(self, about: tuple[str, str], message: str) -> None:
         """Log *message*, at most once a minute for the same *about*."""
         now = self._clock.now()
-        if now - self._logged_at.get(about, -_LOG_AGAIN_S) < _LOG_AGAIN_S:
+        if now - self._logged_at.get(about, -_LOG_INTERVAL_S) < _LOG_INTERVAL_S:
             return
         if len(self._logged_at) >= _LOGGED_MAX:
-            self._logged_at = {about: at for about, at in self._logged_at.items() if now - at < _LOG_AGAIN_S}
+            self._logged_at = {about: at for about, at in self._logged_at.items() if now - at < _LOG_INTERVAL_S}
             if len(self._logged_at) >= _LOGGED_MAX:
                 return
         self._logged_at[about] = now

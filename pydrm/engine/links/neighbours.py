@@ -82,7 +82,7 @@ class Neighbours:
                 voter.pings += 1
                 voter.ping_at = now + (_FIRST_INTERVAL_S if voter.pings < _SAMPLES else _INTERVAL_S)
                 self._transport.send(name, Ping(sent_at=now))
-        self._judge(lease_ttl_s)
+        self._check_latency(lease_ttl_s)
 
     def receive(self, peer: str, ping: Ping, now: float, advertised: str) -> None:
         """Reply to *ping*, or record it if it is a reply. *advertised* is this node's address."""
@@ -125,7 +125,7 @@ class Neighbours:
         quorum = (len(self._voters) + 1) // 2 + 1
         return measured[:quorum][-1] if measured else (0.0, "")
 
-    def _judge(self, lease_ttl_s: float) -> None:
+    def _check_latency(self, lease_ttl_s: float) -> None:
         round_trip_s, name = self._to_quorum(_SAMPLES)
         needed_s = round_trip_s * _ROUND_TRIPS_PER_LEASE
         # With hysteresis, so that a value near the limit is logged once.

@@ -42,7 +42,7 @@ class PendingConnections:
         if not link.dialled:
             if not self._within_rate(link.host, now):
                 return False
-            self._make_room(link.host)
+            self._evict(link.host)
         self._deadlines[link] = asyncio.get_running_loop().call_later(_HANDSHAKE_TIMEOUT_S, link.abort)
         return True
 
@@ -52,7 +52,7 @@ class PendingConnections:
         if deadline is not None:
             deadline.cancel()
 
-    def _make_room(self, host: str) -> None:
+    def _evict(self, host: str) -> None:
         incoming = [link for link in self._deadlines if not link.dialled]
         if len(incoming) < _PENDING_MAX:
             return

@@ -35,7 +35,7 @@ _log = get_logger("pydrm.engine.tls")
 
 _DAY_S = 86_400.0
 _RENEW_BEFORE_S = 14 * _DAY_S
-_PROVE_AGAIN_S = 10.0
+_PROOF_RETRY_S = 10.0
 
 
 _policy_log = get_logger("pydrm.engine.reach")
@@ -102,11 +102,11 @@ class Tls:
         assert self._credentials is not None
         stamps = self._file_stamps()
         # A certificate that was not valid yet may be valid now.
-        again = self._credentials.fault and not 0 <= self._wall() - self._proved_at < _PROVE_AGAIN_S
+        again = self._credentials.fault and not 0 <= self._wall() - self._proved_at < _PROOF_RETRY_S
         if stamps != self._stamps or again:
             self._stamps = stamps
             self._reload()
-        self._warn_of_expiry()
+        self._warn_about_expiry()
 
     def channel(self, *, dials: bool) -> Channel:
         """Create a channel for a new connection, with the current credentials."""
@@ -206,9 +206,9 @@ class Tls:
                 until,
                 extra=event("tls.certificate", node=self._node),
             )
-            self._warn_of_expiry()
+            self._warn_about_expiry()
 
-    def _warn_of_expiry(self) -> None:
+    def _warn_about_expiry(self) -> None:
         certificate = self._credentials.certificate if self._credentials is not None else None
         now = self._wall()
         if certificate is None or now - self._warned_at < _DAY_S:

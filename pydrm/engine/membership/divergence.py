@@ -2,7 +2,7 @@
 Detects replicas whose state has diverged, and stops them.
 
 Replicas that applied the same entries are equal. If two differ, one of them has a bug, or corrupted memory. After every
-`DIGEST_EVERY`th entry each replica sends the digest of its state to all others.
+`DIGEST_INTERVAL`th entry each replica sends the digest of its state to all others.
 
     Rule 1.  A replica that a majority of the voters contradicts is wrong, and must stop. If it is the leader, the
              others elect a new one.
@@ -19,11 +19,11 @@ from pydrm.engine.links.frames import StateDigest
 from pydrm.engine.membership.members import Members
 from pydrm.errors import DrmError
 
-DIGEST_EVERY = 256
+DIGEST_INTERVAL = 256
 _INDEXES_KEPT = 8
 
 
-class Agreement:
+class DigestComparison:
     """Compares digests. Sans I/O."""
 
     def __init__(self, me: str) -> None:
@@ -36,7 +36,7 @@ class Agreement:
 
         Returns the reason why this node must stop, or "".
         """
-        if index % DIGEST_EVERY or (
+        if index % DIGEST_INTERVAL or (
             self._digests and index < min(self._digests) and len(self._digests) >= _INDEXES_KEPT
         ):
             return ""
@@ -83,18 +83,18 @@ class DigestExchange:
         self._me = me
         self._state = state
         self._members = members
-        self._agreement = Agreement(me)
+        self._comparison = DigestComparison(me)
         self._send = send
         self._failed = failed
 
     def applied(self, index: int) -> None:
         """Exchange digests if entry *index* is due for it. Call it after applying each entry."""
-        if index % DIGEST_EVERY == 0:
+        if index % DIGEST_INTERVAL == 0:
             digest = StateDigest(index, f"{self._state.digest:032x}")
             self._send(digest)
             self.receive(self._me, digest)
 
     def receive(self, node: str, digest: StateDigest) -> None:
-        problem = self._agreement.record(node, digest.index, digest.digest, self._members.voters)
+        problem = self._comparison.record(node, digest.index, digest.digest, self._members.voters)
         if problem:
             self._failed(DrmError(f"node {self._me} cannot trust its state: {problem}. It stops; please report this"))

@@ -30,10 +30,10 @@ from pydrm.system.log import event, get_logger
 
 _log = get_logger("pydrm.engine.seat")
 
-_HAND_OVER_AGAIN_S = 0.25
+_HANDOVER_RETRY_S = 0.25
 _SUCCESSOR_S = 3.0  # how long after a transfer its election may still be in progress
-_SLOW_AGAIN_S_MIN = 60.0
-_SLOW_AGAIN_S_MAX = 3600.0
+_SLOW_BACKOFF_MIN_S = 60.0
+_SLOW_BACKOFF_MAX_S = 3600.0
 
 
 class RaftMember:
@@ -77,9 +77,9 @@ class RaftMember:
         self._announces = False  # whether the list has yet to be announced
         self._handed_over_at = float("-inf")
         self._is_leaving = False
-        self._leaves_as_slow = False
-        self._slow_again_at = float("-inf")
-        self._slow_again_s = _SLOW_AGAIN_S_MIN
+        self._steps_down_as_slow = False
+        self._slow_retry_at = float("-inf")
+        self._slow_backoff_s = _SLOW_BACKOFF_MIN_S
 
     def form(self) -> bool:
         """
@@ -134,7 +134,7 @@ class RaftMember:
         """Dial the voters, announce the list, and close the links that it rules out (rule 6)."""
         self._voters_revision = self._members.revision
         self._transport.expect(self._members.addresses)
-        self._find_impostors(raft)
+        self._find_replaced_voters(raft)
         if not self.knows_voters:
             self._announces = True
             return
@@ -143,34 +143,36 @@ class RaftMember:
         mine = self._members.hello()
         for peer, hello in self._transport.hellos().items():
             if rejection_reason(mine, hello, None):
-                self._transport.link_anew(peer)
+                self._transport.relink(peer)
 
-    def _find_impostors(self, raft: Raft) -> None:
+    def _find_replaced_voters(self, raft: Raft) -> None:
         # They stay linked if they know a newer list, in which they may be voters or even the leader.
         voters, hellos = self._members.voters, self._transport.hellos()
-        raft.set_impostors({name for name in hellos.keys() & voters if hellos[name].replica_id != voters[name]})
+        raft.set_replaced_voters({name for name in hellos.keys() & voters if hellos[name].replica_id != voters[name]})
 
-    def hand_over_if_unsuited(self, raft: Raft, now: float, *, quicker: Collection[str]) -> None:
+    def hand_over_if_unsuited(self, raft: Raft, now: float, *, faster: Collection[str]) -> None:
         """
         Transfer leadership if another voter is better suited (rules 4 and 5). Call it after each tick.
 
         Args:
-            quicker: The voters with fast disks, if this node's disk is slow.
+            faster: The voters with fast disks, if this node's disk is slow.
         """
         if not raft.is_leader:
-            if self._leaves_as_slow:
-                self._leaves_as_slow = False
-                self._slow_again_at = now + self._slow_again_s
-                self._slow_again_s = min(2 * self._slow_again_s, _SLOW_AGAIN_S_MAX)
+            if self._steps_down_as_slow:
+                self._steps_down_as_slow = False
+                self._slow_retry_at = now + self._slow_backoff_s
+                self._slow_backoff_s = min(2 * self._slow_backoff_s, _SLOW_BACKOFF_MAX_S)
             return
-        self._leaves_as_slow = bool(quicker) and now >= self._slow_again_at
-        if not self._leaves_as_slow and (now - self._handed_over_at < _HAND_OVER_AGAIN_S or not self._is_drained()):
+        self._steps_down_as_slow = bool(faster) and now >= self._slow_retry_at
+        if not self._steps_down_as_slow and (now - self._handed_over_at < _HANDOVER_RETRY_S or not self._is_drained()):
             return
         self._handed_over_at = now
-        others = [name for name in (quicker if self._leaves_as_slow else self._members.voters) if self._may_lead(name)]
-        raft.transfer_leadership(others, waits=self._leaves_as_slow or self._is_leaving)
+        others = [
+            name for name in (faster if self._steps_down_as_slow else self._members.voters) if self._may_lead(name)
+        ]
+        raft.transfer_leadership(others, waits=self._steps_down_as_slow or self._is_leaving)
 
-    def give_up_leadership(self) -> bool:
+    def step_down(self) -> bool:
         """Transfer leadership from now on, and return whether this node may exit (rule 4). Idempotent."""
         self._is_leaving = True
         raft, others = self.raft, self._members.voters.keys() & self._transport.hellos()
@@ -195,7 +197,7 @@ class RaftMember:
     def linked(self, peer: str, hello: Hello) -> None:
         """Connect *peer* to `Raft` if it belongs to the same cluster."""
         if self.raft is not None and hello.cluster_id == self._directory.identity.cluster_id:
-            self._find_impostors(self.raft)
+            self._find_replaced_voters(self.raft)
             self.raft.connected(peer)
             self._connected()
 
@@ -218,27 +220,27 @@ class LeaderTracker:
     def __init__(self) -> None:
         self.leader: str | None = None
         self._leads_since: float | None = None
-        self._heard_at = self._up_to_date_at = float("-inf")
-        self._heard_commit: tuple[float, int] | None = None
+        self._last_contact_at = self._up_to_date_at = float("-inf")
+        self._leader_commit: tuple[float, int] | None = None
 
     def record_append(self, now: float, commit_index: int) -> None:
         """Record a message of this term's leader, and the commit index in it."""
-        self._heard_at = now
-        if self._heard_commit is None:
-            self._heard_commit = (now, commit_index)
+        self._last_contact_at = now
+        if self._leader_commit is None:
+            self._leader_commit = (now, commit_index)
 
     def update(self, raft: Raft, now: float) -> bool:
         """Update the timestamps after a tick, and return whether the leader has changed."""
         if raft.is_leader:
             self._leads_since = now if self._leads_since is None else self._leads_since
-            self._heard_at = now
+            self._last_contact_at = now
             if raft.applied >= raft.commit_index:
                 self._up_to_date_at = now
         else:
             self._leads_since = None
-            if self._heard_commit is not None and raft.applied >= self._heard_commit[1]:
-                self._up_to_date_at = self._heard_commit[0]
-                self._heard_commit = None
+            if self._leader_commit is not None and raft.applied >= self._leader_commit[1]:
+                self._up_to_date_at = self._leader_commit[0]
+                self._leader_commit = None
         before, self.leader = self.leader, raft.leader
         return self.leader is not None and self.leader != before
 
@@ -247,4 +249,4 @@ class LeaderTracker:
 
     def has_majority(self, raft: Raft, now: float) -> bool:
         """Return whether the leader had quorum recently, as far as this node knows."""
-        return raft.leader is not None and now - self._heard_at < QUORUM_TIMEOUT_S
+        return raft.leader is not None and now - self._last_contact_at < QUORUM_TIMEOUT_S

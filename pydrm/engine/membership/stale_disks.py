@@ -41,7 +41,7 @@ from pydrm.engine.raft.guards import LogDiverged
 from pydrm.engine.raft.raft import Raft
 from pydrm.errors import DiskFailed
 
-_CONFIRM_AGAIN_S = 2.0
+_CONFIRM_RETRY_S = 2.0
 
 
 class StaleDisks:
@@ -84,7 +84,7 @@ class StaleDisks:
         voter = settings.voter(me.node) if settings is not None else None
         if voter is None or voter.replica_id != me.replica_id or not supports(settings, ConfirmLog):
             return None
-        if now - self._confirmed_at < _CONFIRM_AGAIN_S:
+        if now - self._confirmed_at < _CONFIRM_RETRY_S:
             return None
         self._confirmed_at = now
         return ConfirmLog(me.node, me.replica_id, me.nonce, applied)

@@ -50,7 +50,7 @@ class Acknowledgements:
         return max(self._journal.on_disk, without_leader)
 
     @property
-    def with_majority(self) -> int:
+    def quorum_index(self) -> int:
         """The last entry that a quorum of the voters has on disk."""
         disks = sorted(self._journal.on_disk if voter == self._name else self.of(voter) for voter in self._peers.voters)
         return disks[(len(disks) - 1) // 2]

@@ -6,7 +6,7 @@ pure function of a message and the log; `raft` applies them to all incoming and 
 
     S1  A follower truncates its log at every append_entries, not only where terms conflict, and acknowledges more than
         the message proved (Raft, section 5.3: "delete the existing entry and all that follow it" only "if an existing
-        entry conflicts").  `only_news`, `proved_only`.
+        entry conflicts").  `drop_known_entries`, `limit_to_verified`.
     S2  The chunks of a snapshot move the commit index over entries that were not verified.  `raft.Raft.record_leader`:
         a snapshot chunk commits nothing.
     S3  At boot the whole journal is cleared unless it begins with the dump's last two entries. `journal.Journal.align`:
@@ -45,7 +45,7 @@ class Log(Protocol):
     def __getitem__(self, item: int) -> Entry: ...
 
 
-def only_news(log: Log, message: Append, commit_index: int) -> tuple[Append, int | None]:
+def drop_known_entries(log: Log, message: Append, commit_index: int) -> tuple[Append, int | None]:
     """
     Drop the entries that the log already has, so that the core has nothing to truncate (S1).
 
@@ -68,16 +68,16 @@ def only_news(log: Log, message: Append, commit_index: int) -> tuple[Append, int
     proved = previous + known
     if known == len(message.entries):
         if proved == last:
-            return _instead(message, log, proved, ()), None
+            return _with_entries(message, log, proved, ()), None
         # The log continues beyond the entries that this message proves. Keep the rest, but do not acknowledge it.
         commit = min(message.commit_index, proved)
-        return _instead(message, log, last, (), commit_index=commit), proved
+        return _with_entries(message, log, last, (), commit_index=commit), proved
     if proved < last and proved < commit_index:
         raise LogDiverged(proved + 1, commit_index)
-    return _instead(message, log, proved, message.entries[known:]), None
+    return _with_entries(message, log, proved, message.entries[known:]), None
 
 
-def _instead(
+def _with_entries(
     message: Append, log: Log, previous: int, entries: tuple[Entry, ...], *, commit_index: int | None = None
 ) -> Append:
     """Return *message* with other entries, which begin after *previous*."""
@@ -90,7 +90,7 @@ def _instead(
     )
 
 
-def proved_only(response: NextIndex, proved: int | None) -> NextIndex:
+def limit_to_verified(response: NextIndex, proved: int | None) -> NextIndex:
     """Limit the acknowledgement to *proved*, the last index that the Append verified (S1)."""
     if proved is None or response.next_index <= proved + 1:
         return response

@@ -138,7 +138,7 @@ class Core:
     def election_due_at(self, at: float) -> None:
         self._syncobj._SyncObj__raftElectionDeadline = at
 
-    def order_to_stand(self, peer: str) -> None:
+    def send_timeout_now(self, peer: str) -> None:
         """On the leader, send TimeoutNow to *peer*."""
         self._transport.send(self._node(peer), {"type": "timeout_now", "term": self.term})
 

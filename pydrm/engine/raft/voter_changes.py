@@ -23,7 +23,7 @@ from pydrm.engine.raft.acknowledgements import Acknowledgements
 from pydrm.engine.raft.elections import Elections
 from pydrm.engine.raft.syncobj import Core, Peers
 
-LACKING_MAX = 100  # entries; a new voter must be nearly up to date (Ongaro, 2014, section 4.2.1)
+LAG_ENTRIES_MAX = 100  # entries; a new voter must be nearly up to date (Ongaro, 2014, section 4.2.1)
 
 
 class VoterChanges:
@@ -57,7 +57,7 @@ class VoterChanges:
             self._elections.hand_over(self._peers.voters)  # the leader must not remove itself
             return
         lacks = self._journal[-1][1] - self._acknowledgements.of(name)
-        if not goes and name not in self._peers.voters and lacks > LACKING_MAX:
+        if not goes and name not in self._peers.voters and lacks > LAG_ENTRIES_MAX:
             return  # it would raise the quorum before it can contribute to it
         self._core.append(entry)
 

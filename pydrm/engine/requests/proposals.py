@@ -57,7 +57,7 @@ class Proposals:
         self._window = Window()
         # A request stays here after its caller has timed out, because its data is still on the way.
         self._in_window: dict[int, _Proposal] = {}
-        self._now = self._looked_at = self._gave_up_at = 0.0
+        self._now = self._checked_at = self._gave_up_at = 0.0
 
     def add(self, command: bytes, deadline: float, resolve: Resolve) -> None:
         """
@@ -85,29 +85,29 @@ class Proposals:
             )
 
     @property
-    def under_way(self) -> bool:
+    def in_progress(self) -> bool:
         """Whether any request is pending."""
         return bool(self._sent or self._unsent or self._bulk)
 
     @property
     def may_send_bulk(self) -> bool:
         """Whether bulk data is waiting and the window has room for it."""
-        return bool(self._bulk) and self._window.has_room
+        return bool(self._bulk) and self._window.has_capacity
 
     def retry_now(self) -> None:
         """Retry all requests soon, after a leader change or a new connection."""
         for proposal in self._sent.values():
             proposal.retry_at = 0.0
             proposal.backoff_s /= 2  # `due` doubles it again, and this attempt should not add to the backoff
-        self._looked_at = 0.0
+        self._checked_at = 0.0
         self._window.path_changed()
 
     def due(self, now: float) -> list[bytes]:
         """Return the encoded requests to submit now."""
         due = []
         # Thousands may be pending, so they are scanned periodically instead of on every tick.
-        if now - self._looked_at >= _CHECK_S:
-            self._looked_at = now
+        if now - self._checked_at >= _CHECK_S:
+            self._checked_at = now
             for proposal in self._sent.values():
                 if proposal.retry_at <= now:
                     # Exponential backoff: retries must not add to the load of a busy cluster.
@@ -163,7 +163,7 @@ class Proposals:
         if late := [p for p in (*self._unsent, *self._bulk) if p.deadline <= now]:
             self._unsent = [p for p in self._unsent if p.deadline > now]
             self._bulk = deque(p for p in self._bulk if p.deadline > now)
-            busy = "" if self._window.has_room else ", or too much data was waiting to be replicated"
+            busy = "" if self._window.has_capacity else ", or too much data was waiting to be replicated"
             for proposal in late:
                 # This says nothing about the outcome of the call: earlier requests of it may be committed.
                 proposal.resolve(Unavailable(f"no quorum within the timeout{busy}. Retry the call"))

@@ -15,8 +15,8 @@ those that other nodes forward to the leader, are submitted once.
     Rule 6.  Between distant voters a leader change uses up much of each lease. So a new leader does not collect the
              first renewals, and the old one submits those that it has collected before it transfers leadership.
     Rule 7.  A small request that publishes an event may create thousands of deliveries. The leader ends an entry once
-             it has `_DELIVERIES_AIM` of them. App requests then wait until that entry is applied, and as long again, so
-             that renewals queue behind one such entry at most, and slower nodes keep up.
+             it has `_DELIVERIES_TARGET` of them. App requests then wait until that entry is applied, and as long again,
+             so that renewals queue behind one such entry at most, and slower nodes keep up.
 """
 
 from __future__ import annotations
@@ -40,12 +40,12 @@ from pydrm.core.state.state import State
 from pydrm.engine.raft.raft import Raft
 from pydrm.engine.requests.proposals import Proposals
 
-_ENTRY_BYTES_AIM = 32 * 1024
+_ENTRY_BYTES_TARGET = 32 * 1024
 _ENTRIES_PER_TICK = 4
 _BACKLOG_MAX = 4  # entries that are in the log and not applied
-_GATHER_PER_TTL = 20
+_BATCH_DELAY_PER_TTL = 20
 _COLLECT_S = 0.01
-_DELIVERIES_AIM = 1000  # about 20 ms to apply
+_DELIVERIES_TARGET = 1000  # about 20 ms to apply
 _PAUSE_MAX_S = 0.5
 
 
@@ -95,7 +95,7 @@ class Submitter:
         self._batches.add(self._proposals.due(now))
         if self._batches.next_at > now and not self._batches.waits:
             return
-        ttl_s, nodes = self._state.lease_ttls_s()[0], sum(node.lives for node in self._state.nodes.values())
+        ttl_s, nodes = self._state.lease_ttls_s()[0], sum(node.is_alive for node in self._state.nodes.values())
         if raft.is_far and now - self._term_began_at < ttl_s / 4:
             ttl_s = 0.0  # rule 6
         for entry in self._batches.due(now, leads=raft.is_leader, backlog=raft.backlog, lease_ttl_s=ttl_s, nodes=nodes):
@@ -117,11 +117,13 @@ class Batches:
     def __init__(self, deliveries_of: Callable[[bytes], int] = lambda request: 0) -> None:
         self._deliveries_of = deliveries_of
         self._applied = 0
-        self._costly: tuple[int, float] | None = None  # the index and the submission time of an entry under rule 7
+        self._expensive_entry: tuple[int, float] | None = (
+            None  # the index and the submission time of an entry under rule 7
+        )
         self._paused_until = -math.inf
         self._urgent: list[bytes] = []
         self._renewals: list[bytes] = []
-        self._gathered_at = math.inf  # deadline of the queued renewals
+        self._batched_at = math.inf  # deadline of the queued renewals
         self._requests: deque[bytes] = deque()
         self._requests_bytes = 0
         self._collected_at = math.inf  # deadline of the queued requests
@@ -132,8 +134,8 @@ class Batches:
         if self._urgent:
             return -math.inf
         if self._requests and self._collected_at == math.inf:
-            return min(self._paused_until, self._gathered_at)
-        return min(self._gathered_at, self._collected_at)
+            return min(self._paused_until, self._batched_at)
+        return min(self._batched_at, self._collected_at)
 
     @property
     def waits(self) -> bool:
@@ -148,11 +150,11 @@ class Batches:
     def record_applied(self, index: int, now: float, *, leads: bool) -> None:
         """Record that the log is applied up to *index*. Call it before `due`."""
         self._applied = index
-        if self._costly is not None and index >= self._costly[0]:
-            self._paused_until = now + min(now - self._costly[1], _PAUSE_MAX_S)
-            self._costly = None
+        if self._expensive_entry is not None and index >= self._expensive_entry[0]:
+            self._paused_until = now + min(now - self._expensive_entry[1], _PAUSE_MAX_S)
+            self._expensive_entry = None
         if not leads:
-            self._costly, self._paused_until = None, -math.inf
+            self._expensive_entry, self._paused_until = None, -math.inf
 
     def add_urgent(self, request: bytes) -> None:
         """Add a request that a node's lease depends on."""
@@ -185,7 +187,7 @@ class Batches:
         # While another entry is in flight, renewals wait the full delay. More entries would crowd out other requests.
         urgent = self._take_urgent(now, lease_ttl_s if leads else 0.0, math.inf if backlog else nodes)
         entries = [encode_entry(urgent)] if urgent else []
-        if self._costly is not None or now < self._paused_until:
+        if self._expensive_entry is not None or now < self._paused_until:
             return entries
         if leads and 0 < backlog < _BACKLOG_MAX and self._collects(now):
             return entries
@@ -197,14 +199,14 @@ class Batches:
             if self._renewals and not is_voters_change(batch[0]):
                 batch = self._take_renewals() + batch
             entries.append(encode_entry(batch))
-            if deliveries >= _DELIVERIES_AIM:
-                self._costly = (self._applied + backlog + len(entries), now)
+            if deliveries >= _DELIVERIES_TARGET:
+                self._expensive_entry = (self._applied + backlog + len(entries), now)
                 break
         return entries
 
     def _collects(self, now: float) -> bool:
         """Return whether the queued requests should wait for more (rule 5)."""
-        if not self._requests or self._requests_bytes >= _ENTRY_BYTES_AIM:
+        if not self._requests or self._requests_bytes >= _ENTRY_BYTES_TARGET:
             return False
         self._collected_at = min(self._collected_at, now + _COLLECT_S)
         return now < self._collected_at
@@ -216,14 +218,14 @@ class Batches:
         self._urgent.clear()
         if not self._renewals:
             return urgent
-        self._gathered_at = min(self._gathered_at, now + lease_ttl_s / _GATHER_PER_TTL)
-        if urgent or now >= self._gathered_at or sum(map(is_renewal, self._renewals)) >= enough:
+        self._batched_at = min(self._batched_at, now + lease_ttl_s / _BATCH_DELAY_PER_TTL)
+        if urgent or now >= self._batched_at or sum(map(is_renewal, self._renewals)) >= enough:
             return self._take_renewals() + urgent
         return []
 
     def _take_renewals(self) -> list[bytes]:
         renewals, self._renewals = self._renewals, []
-        self._gathered_at = math.inf
+        self._batched_at = math.inf
         return renewals
 
     def _take_batch(self, leads: bool) -> tuple[list[bytes], int]:
@@ -231,7 +233,7 @@ class Batches:
         batch: list[bytes] = []
         size = deliveries = 0
         # End the batch before it exceeds the limit, since a single request may fill an entry.
-        while self._requests and (not batch or size + len(self._requests[0]) <= _ENTRY_BYTES_AIM):
+        while self._requests and (not batch or size + len(self._requests[0]) <= _ENTRY_BYTES_TARGET):
             alone = is_voters_change(self._requests[0])
             if alone and batch:
                 break
@@ -240,6 +242,6 @@ class Batches:
             batch.append(request)
             size += len(request)
             deliveries += self._deliveries_of(request) if leads else 0
-            if alone or deliveries >= _DELIVERIES_AIM:
+            if alone or deliveries >= _DELIVERIES_TARGET:
                 break
         return batch, deliveries

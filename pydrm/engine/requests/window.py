@@ -11,7 +11,7 @@ from __future__ import annotations
 import math
 
 _BYTES_MIN = 128 * 1024
-_BYTES_AT_FIRST = 512 * 1024
+_BYTES_INITIAL = 512 * 1024
 # Twice what the leader keeps in flight, because a follower's requests make two round trips.
 _BYTES_MAX = 2 * 1024 * 1024
 _QUEUEING_MAX_S = 0.2
@@ -25,11 +25,11 @@ class Window:
 
     def __init__(self) -> None:
         self.used_bytes = 0
-        self._size_bytes = _BYTES_AT_FIRST
+        self._size_bytes = _BYTES_INITIAL
         self._lowest_s = math.inf
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         return self.used_bytes < self._size_bytes
 
     def path_changed(self) -> None:

@@ -50,7 +50,7 @@ _FIN_ON_CLOSE = struct.pack("ii", 0, 0)
 _KEEPALIVE_S = 10
 _KEEPALIVE_PROBES = 3
 _CONNECT_TIMEOUT_S = 10.0
-_ACCEPT_AGAIN_S = 0.02
+_ACCEPT_RETRY_S = 0.02
 _AFTER_FORK_S = 0.01  # a timer may fire slightly early
 
 _Callback = Callable[[], None]
@@ -135,7 +135,7 @@ class KernelNotices:
     ) -> None:
         async with asyncio.timeout(TOKEN_TIMEOUT_S):
             while (sock := accept()) is None:  # noqa: ASYNC110 (rare: the offer has overtaken its connection)
-                await asyncio.sleep(_ACCEPT_AGAIN_S)
+                await asyncio.sleep(_ACCEPT_RETRY_S)
         with sock:
             _prepare(sock)
             _sign(sock, key)

@@ -47,7 +47,7 @@ class LoopThread(Protocol):
 
 
 # How long to wait for the exit reason to be logged.
-LAST_WORDS_S = 0.05
+EXIT_LOG_TIMEOUT_S = 0.05
 
 # The retry delay after a check raises an exception, such as MemoryError.
 _CHECK_FAILED_S = 0.01
@@ -119,7 +119,7 @@ class SystemHost:
     """
 
     def __init__(self, *, tune_interpreter: bool = True) -> None:
-        self._tunes = tune_interpreter
+        self._tunes_interpreter = tune_interpreter
         self.name = socket.gethostname() or "localhost"
         self.clock: Clock = SystemClock()
         self.random: Random = random.Random()
@@ -146,7 +146,7 @@ class SystemHost:
         return await resolve(name, port)
 
     def run_aside(self, main: Callable[[], Coroutine[Any, Any, None]], name: str) -> LoopThread:
-        return _Thread(main, name, tunes=self._tunes)
+        return _Thread(main, name, tunes=self._tunes_interpreter)
 
     def call_repeatedly(self, new_check: Callable[[], Check], name: str) -> RepeatedCalls:
         return _Threads(new_check, name)
@@ -156,9 +156,9 @@ class SystemHost:
         # one exits.
         try:
             if next(self._exits):
-                time.sleep(2 * LAST_WORDS_S)
+                time.sleep(2 * EXIT_LOG_TIMEOUT_S)
             elif why:
-                log_fatal(why, timeout_s=LAST_WORDS_S)
+                log_fatal(why, timeout_s=EXIT_LOG_TIMEOUT_S)
         finally:
             os._exit(code)
 
@@ -166,7 +166,7 @@ class SystemHost:
 class _Thread:
     def __init__(self, main: Callable[[], Coroutine[Any, Any, None]], name: str, *, tunes: bool) -> None:
         self._app = asyncio.get_running_loop()
-        self._tunes = tunes
+        self._tunes_interpreter = tunes
         # A daemon: an app that exits without stopping its manager must not hang.
         self._thread = threading.Thread(target=self._run, args=(main,), name=name, daemon=True)
         hide_from_debugger(self._thread)
@@ -177,7 +177,7 @@ class _Thread:
 
     def _run(self, main: Callable[[], Coroutine[Any, Any, None]]) -> None:
         never_wait()
-        selector = GilYield(self._app) if self._tunes else None
+        selector = GilYield(self._app) if self._tunes_interpreter else None
         with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(selector)) as runner:
             runner.run(main())
 
@@ -186,7 +186,7 @@ class _Thread:
 
     def _join(self) -> None:
         self._thread.join()
-        if self._tunes:
+        if self._tunes_interpreter:
             switch_interval.restore()
         end_queueing()
 

@@ -13,9 +13,9 @@ A thread that waits for the GIL requests it only after a whole switch interval i
 (`take_gil` in CPython's ceval_gil). A busy loop releases the lock at each system call, and reacquires it before the
 waiting thread is awake. So the engine may wait for tenths of a second, whatever the interval is.
 
-    Rule 1.  While the process is busy, the app's loop sleeps briefly every `EVERY_S`, so that waiting threads get the
-             GIL.
-    Rule 2.  If the engine has work then, the app's loop waits until that is done, for `WAIT_MOST_S` at most.
+    Rule 1.  While the process is busy, the app's loop sleeps briefly every `INTERVAL_S`, so that waiting threads get
+             the GIL.
+    Rule 2.  If the engine has work then, the app's loop waits until that is done, for `WAIT_MAX_S` at most.
     Rule 3.  The engine never waits for the app's loop.
     Rule 4.  An idle process wakes no loop for this: the engine checks the CPU time when it is awake anyway.
 """
@@ -32,14 +32,14 @@ from queue import Empty, SimpleQueue
 
 SWITCH_INTERVAL_S = 0.0005
 
-EVERY_S = 0.01
+INTERVAL_S = 0.01
 # Long enough for another core to wake up.
 SLEEP_S = 0.0001
-WAIT_MOST_S = 0.01
+WAIT_MAX_S = 0.01
 
 # A process is busy if it has used this fraction of a core during `BUSY_FOR_S`. On a loaded machine it may not get much
 # more.
-BUSY_PART = 0.2
+BUSY_FRACTION = 0.2
 BUSY_FOR_S = 0.05
 
 
@@ -121,9 +121,9 @@ class GilYield(selectors.DefaultSelector):
         self._waiter = waiter
         if self._works:
             with contextlib.suppress(Empty):
-                waiter.get(timeout=WAIT_MOST_S)
+                waiter.get(timeout=WAIT_MAX_S)
         self._waiter = None
-        self._app.call_later(EVERY_S, self._yield_gil)
+        self._app.call_later(INTERVAL_S, self._yield_gil)
 
     # --- on the app's loop while it yields, otherwise on the engine's thread ------------------------------------------
 
@@ -132,5 +132,5 @@ class GilYield(selectors.DefaultSelector):
         if now - since >= BUSY_FOR_S:
             used_s = time.process_time()
             self._measured = (now, used_s)
-            self._was_busy = used_s - used_before_s > BUSY_PART * (now - since)
+            self._was_busy = used_s - used_before_s > BUSY_FRACTION * (now - since)
         return self._was_busy

@@ -11,10 +11,10 @@ from collections.abc import Callable
 class Ticks:
     """Must be created on the loop that runs the ticks."""
 
-    def __init__(self, tick: Callable[[], None], *, at_latest_s: Callable[[], float]) -> None:
-        """*at_latest_s* is called after each tick and returns the maximum delay in seconds until the next one."""
+    def __init__(self, tick: Callable[[], None], *, deadline_s: Callable[[], float]) -> None:
+        """*deadline_s* is called after each tick and returns the maximum delay in seconds until the next one."""
         self._tick = tick
-        self._at_latest_s = at_latest_s
+        self._deadline_s = deadline_s
         self._stopped = False
         self._woken = False
         self._timer: asyncio.TimerHandle | None = None
@@ -47,4 +47,4 @@ class Ticks:
         finally:
             # After a `wake` during the tick, the next tick sets the timer.
             if not self._woken and not self._stopped:
-                self._timer = asyncio.get_running_loop().call_later(self._at_latest_s(), self._run)
+                self._timer = asyncio.get_running_loop().call_later(self._deadline_s(), self._run)

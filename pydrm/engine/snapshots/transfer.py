@@ -47,12 +47,12 @@ class SnapshotSender:
         self._disk = disk
         self._send = send
         self._failed = failed
-        self._under_way: dict[str, Snapshot] = {}
+        self._in_progress: dict[str, Snapshot] = {}
 
     @property
     def in_use(self) -> set[int]:
         """The indexes of the snapshots that are being sent."""
-        return {snapshot.index for snapshot in self._under_way.values()}
+        return {snapshot.index for snapshot in self._in_progress.values()}
 
     def offer(self, peer: str, snapshot: Snapshot, *, term: int) -> None:
         _log.info(
@@ -62,11 +62,11 @@ class SnapshotSender:
             snapshot.size,
             extra=event("snapshot.sent"),
         )
-        self._under_way[peer] = snapshot
+        self._in_progress[peer] = snapshot
         self._send(peer, SnapshotOffer(term, snapshot.index, snapshot.term, snapshot.size))
 
     def wanted(self, peer: str, frame: SnapshotWant) -> None:
-        snapshot = self._under_way.get(peer)
+        snapshot = self._in_progress.get(peer)
         if snapshot is None or snapshot.index != frame.index:
             return
         loop = asyncio.get_running_loop()
@@ -75,22 +75,22 @@ class SnapshotSender:
 
     def ended(self, peer: str, index: int) -> bool:
         """Stop sending the snapshot of entry *index* to *peer*. Returns whether it was being sent."""
-        snapshot = self._under_way.get(peer)
+        snapshot = self._in_progress.get(peer)
         if snapshot is None or snapshot.index != index:
             return False
-        del self._under_way[peer]
+        del self._in_progress[peer]
         return True
 
     def forget(self, peer: str) -> None:
         """Stop sending to *peer* after a disconnect."""
-        self._under_way.pop(peer, None)
+        self._in_progress.pop(peer, None)
 
     def forget_all(self) -> None:
         """Stop all transfers after losing leadership."""
-        self._under_way.clear()
+        self._in_progress.clear()
 
     def _read(self, peer: str, snapshot: Snapshot, frame: SnapshotWant, read: asyncio.Future[bytes]) -> None:
-        if self._under_way.get(peer) is not snapshot:
+        if self._in_progress.get(peer) is not snapshot:
             return
         try:
             data = read.result()
@@ -100,7 +100,7 @@ class SnapshotSender:
         if data:
             self._send(peer, SnapshotPiece(frame.term, snapshot.index, frame.offset, data))
         else:
-            del self._under_way[peer]
+            del self._in_progress[peer]
             self._failed(peer)
 
 

@@ -45,7 +45,7 @@ class BlockingHold:
         self._context = contextvars.copy_context()
         self._changed = threading.Condition()
         self._is_releasing = False
-        self._is_over = False
+        self._has_ended = False
         self._on_release: list[Callable[[], object]] = []
         self._sends_in_wait: list[tuple[Future[Any], Callable[[], Any]]] = []
         self._calls: set[Future[Any]] = set()
@@ -85,7 +85,7 @@ class BlockingHold:
     @property
     def valid(self) -> bool:
         """Whether this node currently holds the resource. Check it again at each point of use."""
-        return not self._is_over and self._hold.valid
+        return not self._has_ended and self._hold.valid
 
     @property
     def releasing(self) -> bool:
@@ -179,7 +179,7 @@ class BlockingHold:
 
         Call it before connecting, and again afterwards: a slow `connect` may succeed after the hold has ended.
         """
-        if self._is_over:
+        if self._has_ended:
             raise self._fenced()
         self._hold.guard(sock, shared=shared)
 
@@ -248,7 +248,7 @@ class BlockingHold:
         future: Future[T] = Future()
         with contextlib.suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(
-                lambda: future.cancel() if self._is_over else attempt(future, partial(function, *arguments))()
+                lambda: future.cancel() if self._has_ended else attempt(future, partial(function, *arguments))()
             )
         return self._result(future)
 
@@ -257,7 +257,7 @@ class BlockingHold:
         if threading.get_ident() == self._loop_thread:
             # The plain function was only a wrapper around an async one, which awaits this.
             return cast(T, coroutine)
-        if self._is_over or self._loop.is_closed():
+        if self._has_ended or self._loop.is_closed():
             coroutine.close()
             raise self._fenced()
         with self._changed:
@@ -348,7 +348,7 @@ class BlockingHold:
 
         :meta private:
         """
-        self._is_over = True
+        self._has_ended = True
 
 
 class BlockingMessage:

@@ -1,5 +1,5 @@
 """
-`make_room`: keeps a burst from overflowing a queue whose callback is fast enough.
+`free_space`: keeps a burst from overflowing a queue whose callback is fast enough.
 
 Reading from a buffer does not yield to the event loop. Without this, a reader would fill the queue and drop messages
 before the delivery task has run at all.
@@ -27,7 +27,7 @@ class BoundedQueue(Protocol):
     def full(self) -> bool: ...
 
 
-async def make_room(queue: BoundedQueue) -> None:
+async def free_space(queue: BoundedQueue) -> None:
     """Yield to the event loop until the full *queue* has room, or its consumer turns out to be blocked."""
     for _ in range(1 if queue.stalled else ITERATIONS_MAX):
         if not queue.full:

@@ -25,7 +25,7 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.message import Message
 from pydrm.core.state.records.resource import Json
 from pydrm.errors import InvalidResource, Reconnect
-from pydrm.handlers.delivery.bursts import make_room
+from pydrm.handlers.delivery.bursts import free_space
 from pydrm.handlers.delivery.callbacks import Callback, CallbackFailed, call
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.log_fields import log_fields
@@ -61,14 +61,14 @@ class Deliverer(ABC, Generic[T, M]):
     A subclass decodes the data of one connection, of type *T*, to messages of type *M*.
 
     Attributes:
-        LET_THROUGH: The errors of a callback that end the connection; see `call`.
+        PROPAGATED_ERRORS: The errors of a callback that end the connection; see `call`.
         UNUSABLE: The released name of the log event for a message that cannot be used.
     """
 
     __slots__ = ("_callback", "_counts", "_hold", "_warned")
 
     LOGGER: ClassVar[logging.Logger]
-    LET_THROUGH: ClassVar[tuple[type[Exception], ...]] = ()
+    PROPAGATED_ERRORS: ClassVar[tuple[type[Exception], ...]] = ()
     UNUSABLE: ClassVar[str] = "message.undecodable"
 
     def __init__(self, hold: Hold, callback: Callback | None, counts: Counts) -> None:
@@ -93,7 +93,7 @@ class Deliverer(ABC, Generic[T, M]):
                     self._counts,
                     self.LOGGER,
                     describe=self._describe,
-                    let_through=self.LET_THROUGH,
+                    let_through=self.PROPAGATED_ERRORS,
                 )
             except CallbackFailed:
                 return
@@ -136,7 +136,7 @@ class Receiver(Deliverer[T, M]):
 
     __slots__ = ("_idle", "_options", "broken", "given_up", "is_broken_by_app")
 
-    LET_THROUGH = (Reconnect,)
+    PROPAGATED_ERRORS = (Reconnect,)
     UNUSABLE = "message.unusable"
     CLOSED: ClassVar[type[Exception]]
 
@@ -239,7 +239,7 @@ class Receiver(Deliverer[T, M]):
             if delivering.done():
                 delivering.result()
             if queue.full:
-                await make_room(queue)
+                await free_space(queue)
             if not queue.full:
                 queue.put(data)
             elif self._options.when_full == "drop_oldest":
@@ -329,9 +329,9 @@ class IdleTimer:
         self._loop = asyncio.get_running_loop()
         self._timeout_s = timeout_s
         self._force_close = force_close
-        self._heard_at = self._loop.time()
+        self._last_contact_at = self._loop.time()
         self._busy = False
-        self._timer = self._loop.call_later(timeout_s, self._look)
+        self._timer = self._loop.call_later(timeout_s, self._check)
 
     def busy(self) -> None:
         """Suspend the timeout while a callback runs, because the connection is not read during that time."""
@@ -339,15 +339,15 @@ class IdleTimer:
 
     def heard(self) -> None:
         """Restart the timeout after a message arrived or its callback returned."""
-        self._heard_at = self._loop.time()
+        self._last_contact_at = self._loop.time()
         self._busy = False
 
     def stop(self) -> None:
         self._timer.cancel()
 
-    def _look(self) -> None:
-        left_s = self._timeout_s if self._busy else self._heard_at + self._timeout_s - self._loop.time()
+    def _check(self) -> None:
+        left_s = self._timeout_s if self._busy else self._last_contact_at + self._timeout_s - self._loop.time()
         if left_s <= 0:
             self._force_close(f"no message for {self._timeout_s:g} s")
         else:
-            self._timer = self._loop.call_later(left_s, self._look)
+            self._timer = self._loop.call_later(left_s, self._check)

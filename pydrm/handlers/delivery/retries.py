@@ -30,7 +30,7 @@ BACKOFF_MAX_S = 5.0
 DELAY_MIN_S = 0.01
 
 # The failures of one message are logged at ERROR level at most once in this interval.
-LOG_AGAIN_S = 60.0
+LOG_INTERVAL_S = 60.0
 
 _REMEDY = "; to skip it, raise Permanent or set the checkpoint"
 
@@ -71,7 +71,7 @@ class Retries:
         self._attempts += 1
         now = self._callback.clock.now()
         level = logging.DEBUG
-        if now - self._logged_at >= LOG_AGAIN_S:
+        if now - self._logged_at >= LOG_INTERVAL_S:
             level, self._logged_at = logging.ERROR, now
         self._logger.log(
             level,
@@ -85,7 +85,7 @@ class Retries:
         detail = f"callback {self._callback.name!r} is stuck on {self._subject}: {cause}"
         self._hold.early.postpone(decision.not_before_s)
         # A short delay isn't shown, because each change of the status is a Raft log entry.
-        shown_s = decision.least_s if decision.least_s > BACKOFF_MAX_S else 0.0
+        shown_s = decision.min_s if decision.min_s > BACKOFF_MAX_S else 0.0
         self._hold.stalled(detail[: REASON_CHARACTERS_MAX - len(_REMEDY)] + _REMEDY, shown_s, attempt)
         return max(decision.wait_s(self._backoff.next_s), DELAY_MIN_S)
 

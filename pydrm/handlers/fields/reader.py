@@ -20,7 +20,7 @@ from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import InvalidResource, Temporary
 from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.fields.secrets import Secrets, with_placeholder_scheme
-from pydrm.handlers.fields.template import TemplateError, TemplateValues, blame, in_url, render
+from pydrm.handlers.fields.template import TemplateError, TemplateValues, in_url, invalid_field_hint, render
 from pydrm.text.parsing import duration_s
 
 T = TypeVar("T")
@@ -184,15 +184,15 @@ def seconds_or_off(default: float | None, most: float = 86_400.0) -> Read[float 
     return read
 
 
-def duration(default: float | None, most_s: float, *, allow_zero: bool = False) -> Read[float | None]:
-    """Accept a positive number of seconds up to *most_s*, or a string such as "10s"."""
-    limit = f"{most_s / 86_400:g} days" if most_s > 86_400 else f"{most_s:g} seconds"
+def duration(default: float | None, max_s: float, *, allow_zero: bool = False) -> Read[float | None]:
+    """Accept a positive number of seconds up to *max_s*, or a string such as "10s"."""
+    limit = f"{max_s / 86_400:g} days" if max_s > 86_400 else f"{max_s:g} seconds"
 
     def read(value: Json, values: Values) -> float | None:
         if value is None:
             return default
         given = duration_s(value) if isinstance(value, str) else value
-        if isinstance(given, bool) or not isinstance(given, (int, float)) or not 0 <= given <= most_s:
+        if isinstance(given, bool) or not isinstance(given, (int, float)) or not 0 <= given <= max_s:
             raise InvalidField(f"must be a duration of up to {limit}, not {value!r}")
         if given == 0 and not allow_zero:
             raise InvalidField(f"must be a positive duration of up to {limit}, not {value!r}")
@@ -355,7 +355,7 @@ def url(*schemes: str, encode: Callable[[str, str, str], str] = in_url) -> Read[
         try:
             return filled, checked_url(filled, schemes, shown=value)
         except InvalidField as error:
-            raise InvalidField(f"{error}{blame(value, values)}") from None
+            raise InvalidField(f"{error}{invalid_field_hint(value, values)}") from None
 
     return read
 

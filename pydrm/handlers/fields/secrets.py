@@ -248,12 +248,12 @@ def _content(path: str) -> str:
     except UnicodeDecodeError:
         raise SecretMissing(f"{{file:{path}}} is not UTF-8") from None
     if value != value.strip():
-        _warn_of_spaces(path)
+        _warn_about_spaces(path)
     return value
 
 
 @lru_cache(maxsize=256)
-def _warn_of_spaces(path: str) -> None:
+def _warn_about_spaces(path: str) -> None:
     """Warn once per file. The spaces are not removed, because a password may really have them."""
     logger.warning(
         "{file:%s} starts or ends with whitespace, which is used as part of the secret",

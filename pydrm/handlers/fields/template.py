@@ -180,7 +180,7 @@ _NO_VALUE = re.compile(r"%(?![0-9A-Fa-f]{2})|[^%A-Za-z0-9._~-]+")
 _UNRESERVED = frozenset(ascii_letters + digits + "-._~")
 
 
-def blame(template: str, values: Mapping[str, str]) -> str:
+def invalid_field_hint(template: str, values: Mapping[str, str]) -> str:
     """Return a hint about the field whose value makes the URL *template* invalid, or an empty string."""
     for name in names_in(template):
         value = values.get(name, "") if ":" not in name and name not in ("id", "node") else ""

@@ -79,8 +79,8 @@ DRAINED_BYTES_KEPT = 4096
 
 # A busy connection would never notice a DNS change, so the hostname is resolved again after this time. If the lookup
 # times out, the connection is kept.
-LOOK_UP_AGAIN_S = 10.0
-LOOK_UP_TIMEOUT_S = 1.0
+LOOKUP_INTERVAL_S = 10.0
+LOOKUP_TIMEOUT_S = 1.0
 
 # The lifetime of the DNS cache for new connections. Many servers close the connection after each response, and a lookup
 # per request would overload the resolver.
@@ -495,7 +495,7 @@ _looked_up_at_s: WeakKeyDictionary[Any, float] = WeakKeyDictionary()
 async def _has_moved(conn: Any, to: URL | Proxy) -> bool:
     """Return whether the host of *to* no longer resolves to the peer address of a pooled connection."""
     now_s = asyncio.get_running_loop().time()
-    if now_s - _looked_up_at_s.setdefault(conn.protocol, now_s) < LOOK_UP_AGAIN_S:
+    if now_s - _looked_up_at_s.setdefault(conn.protocol, now_s) < LOOKUP_INTERVAL_S:
         return False
     _looked_up_at_s[conn.protocol] = now_s
     host, peer = to.host or "", conn.transport.get_extra_info("peername")
@@ -503,7 +503,7 @@ async def _has_moved(conn: Any, to: URL | Proxy) -> bool:
     if peer is None or ":" in host or host[-1:].isdigit():
         return False
     with contextlib.suppress(OSError, UnicodeError):
-        async with asyncio.timeout(LOOK_UP_TIMEOUT_S):
+        async with asyncio.timeout(LOOKUP_TIMEOUT_S):
             return all(address[0] != peer[0] for _, address in await resolve(host, peer[1]))
     return False
 

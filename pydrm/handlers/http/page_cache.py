@@ -7,8 +7,8 @@ A 304 proves that the body of a page is unchanged, but says nothing about a head
     Rule 2.  The last page is requested unconditionally, because it may be full and have gained a link.
     Rule 3.  If a page is rejected after a 304, the link may be outdated, so the list starts again unconditionally.
              If the same body then has another link, links expire, and the cache is no longer used.
-    Rule 4.  One in `UNCONDITIONAL_EVERY` passes is unconditional. That bounds the effect of an outdated link that still
-             works, and of wrong validators.
+    Rule 4.  One in `UNCONDITIONAL_INTERVAL` passes is unconditional. That bounds the effect of an outdated link that
+             still works, and of wrong validators.
     Rule 5.  The validators of a body that may have been cut off are only used once the same body has arrived twice.
 
 The cache is not in the checkpoint, which has no room for it. The first pass of each holder is unconditional.
@@ -22,7 +22,7 @@ from pydrm.agent.handles.failure import FailedAttempt
 from pydrm.handlers.http.conditional import NO_VALIDATORS, Validators, redirect_digest, validators
 from pydrm.handlers.http.response import HttpResponse
 
-UNCONDITIONAL_EVERY = 10
+UNCONDITIONAL_INTERVAL = 10
 
 
 class LinkOutdated(Exception):
@@ -69,7 +69,7 @@ class PageCache:
     def begin(self, *, unconditional: bool = False, after_rejection: bool = False) -> None:
         """Start a pass at the first page."""
         self._previous, self._current = self._current, {}
-        if unconditional or after_rejection or self._passes == UNCONDITIONAL_EVERY:
+        if unconditional or after_rejection or self._passes == UNCONDITIONAL_INTERVAL:
             self._passes = 0
         self.is_unconditional, self._was_rejected = not self._passes, after_rejection
         self._passes += 1

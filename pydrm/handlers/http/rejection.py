@@ -34,21 +34,21 @@ def failed_response(
     clock: Clock,
     *,
     by_proxy: bool = False,
-    most_s: float = RETRY_AFTER_S_MAX,
+    max_s: float = RETRY_AFTER_S_MAX,
 ) -> FailedAttempt:
-    """Describe a request that got the unsuccessful *response*, or none. A requested delay is capped at *most_s*."""
+    """Describe a request that got the unsuccessful *response*, or none. A requested delay is capped at *max_s*."""
     if response is None:
         return FailedAttempt(cause)
     status, headers = response.status, response.headers
-    retry_after_s = requested_delay_s(status, lambda name: headers.get(name, ""), wall=clock.wall(), most_s=most_s)
+    retry_after_s = requested_delay_s(status, lambda name: headers.get(name, ""), wall=clock.wall(), max_s=max_s)
     return FailedAttempt(cause, status, retry_after_s=retry_after_s, reached=not by_proxy)
 
 
 def failed_request(
-    error: RequestFailed, route: Route, clock: Clock, *, most_s: float = RETRY_AFTER_S_MAX
+    error: RequestFailed, route: Route, clock: Clock, *, max_s: float = RETRY_AFTER_S_MAX
 ) -> FailedAttempt:
     """Describe a request over *route* that got no response, except perhaps from its proxy."""
-    attempt = failed_response(str(error), error.by_proxy, clock, by_proxy=True, most_s=most_s)
+    attempt = failed_response(str(error), error.by_proxy, clock, by_proxy=True, max_s=max_s)
     return attempt.after(error.network_error or error, is_direct=not route.proxy)
 
 

@@ -106,7 +106,7 @@ class RequestHook:
         send: Callable[[OutgoingRequest], Awaitable[R]],
         *,
         timeout_s: float,
-        may_repeat: bool = True,
+        is_retryable: bool = True,
     ) -> R:
         """
         Call the hook, pass the resulting request to *send*, and return the response.
@@ -131,9 +131,9 @@ class RequestHook:
                 return response
             if refreshes == self._refreshes:
                 self._hold.rejected = True
-            if rejected or not may_repeat or self._hold.held_back:
+            if rejected or not is_retryable or self._hold.held_back:
                 return response
-            may_repeat = False
+            is_retryable = False
             self._hold.last_failure = FailedAttempt(f"HTTP status {response.status}", response.status, reached=True)
             await self._hold.may_request()
 

@@ -136,7 +136,7 @@ class Decompressor:
         self._is_compressed = self._coding in ("gzip", "deflate")
         self._begun = b""
         self._member: zlib._Decompress | None = None
-        self._is_over = False
+        self._has_ended = False
 
     def feed(self, chunk: bytes, bytes_max: int) -> bytes:
         """
@@ -145,7 +145,7 @@ class Decompressor:
         Raises:
             ValueError: The body is malformed.
         """
-        if self._is_over:
+        if self._has_ended:
             return b""
         if not self._is_compressed:
             return chunk
@@ -182,5 +182,5 @@ class Decompressor:
             member = self._member = zlib.decompressobj(_GZIP)
             found += member.decompress(chunk, most - len(found))
         # Anything that follows is padding and is discarded.
-        self._is_over = member.eof and not _GZIP_BEGINS.startswith(member.unused_data[:2])
+        self._has_ended = member.eof and not _GZIP_BEGINS.startswith(member.unused_data[:2])
         return found

@@ -51,10 +51,10 @@ _UNAVAILABLE = (503, 529)
 
 
 def requested_delay_s(
-    status: int, header: Callable[[str], str], *, wall: float, most_s: float = RETRY_AFTER_S_MAX
+    status: int, header: Callable[[str], str], *, wall: float, max_s: float = RETRY_AFTER_S_MAX
 ) -> float | None:
     """
-    Return the delay in seconds that an error response requests, capped at *most_s*.
+    Return the delay in seconds that an error response requests, capped at *max_s*.
 
     Return 0 for a rate limit without a delay, and None if the response is not a rate limit.
 
@@ -63,7 +63,7 @@ def requested_delay_s(
         header: Returns the value of a header, or "".
         wall: This node's time in seconds since the epoch.
     """
-    read = partial(retry_after_s, date=header("Date"), wall=wall, most_s=most_s)
+    read = partial(retry_after_s, date=header("Date"), wall=wall, max_s=max_s)
     delay_s = _first([*map(header, _RETRY_AFTER), *[f"{header(name)}ms" for name in _RETRY_AFTER_MS]], read)
     if delay_s is not None:
         return delay_s
@@ -87,9 +87,9 @@ def _used_up(limits: str) -> str:
     return max(used_up, key=lambda policy: max(map(float, _RESET_IN_ONE.findall(policy)), default=0), default=limits)
 
 
-def retry_after_s(value: str, *, date: str, wall: float, most_s: float = RETRY_AFTER_S_MAX) -> float | None:
+def retry_after_s(value: str, *, date: str, wall: float, max_s: float = RETRY_AFTER_S_MAX) -> float | None:
     """
-    Return the positive delay in seconds, capped at *most_s*, or None if *value* is missing, malformed or in the past.
+    Return the positive delay in seconds, capped at *max_s*, or None if *value* is missing, malformed or in the past.
 
     Args:
         value: The Retry-After header, or "".
@@ -112,7 +112,7 @@ def retry_after_s(value: str, *, date: str, wall: float, most_s: float = RETRY_A
             return None
         sent_at = _moment(date)
         seconds = at - (sent_at if sent_at is not None else wall)
-    return min(seconds, most_s) if seconds > 0 else None
+    return min(seconds, max_s) if seconds > 0 else None
 
 
 def _seconds(text: str) -> float | None:

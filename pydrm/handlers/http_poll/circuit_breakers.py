@@ -22,8 +22,8 @@ import attrs
 from pydrm.agent.handles.failure import FailedAttempt
 
 FAILURES_MAX = 5
-OPEN_FIRST_S = 1.0
-OPEN_LONGEST_S = 60.0
+OPEN_INITIAL_S = 1.0
+OPEN_MAX_S = 60.0
 HOSTS_MAX = 10_000
 
 _NO_FAILURE = FailedAttempt("")
@@ -43,7 +43,7 @@ class _CircuitBreaker:
     """
 
     failures: int = 0
-    open_s: float = OPEN_FIRST_S
+    open_s: float = OPEN_INITIAL_S
     until: float = float("-inf")
     probe_until: float = float("-inf")
     failure: FailedAttempt = _NO_FAILURE
@@ -99,7 +99,7 @@ class CircuitBreakers:
             return
         circuit.until = now + circuit.open_s
         circuit.probe_until = float("-inf")
-        circuit.open_s = min(circuit.open_s * 2, OPEN_LONGEST_S)
+        circuit.open_s = min(circuit.open_s * 2, OPEN_MAX_S)
 
     def _open(self, host: Hashable, url: str) -> list[_CircuitBreaker]:
         """Return the breakers of *host* and *url* that are open or half-open."""

@@ -31,8 +31,8 @@ from pydrm.handlers.http.request_hook import ON_REQUEST
 from pydrm.handlers.http.retry_after import RETRY_AFTER_S_MAX
 
 METHODS = ("GET", "HEAD", "POST")
-INTERVAL_LEAST_S = 0.01
-INTERVAL_MOST_S = 30 * 86_400.0
+INTERVAL_MIN_S = 0.01
+INTERVAL_MAX_S = 30 * 86_400.0
 TIMEOUT_S = 30.0
 BYTES_MAX = 10 * 1024 * 1024
 FRESH_MAX_S = 3600.0
@@ -107,20 +107,20 @@ def _digest(resource: Resource) -> str:
 FIELDS = FieldTable(
     url=strict(url("http", "https")),
     method=strict(choice(*METHODS)),
-    interval=strict(number(None, INTERVAL_LEAST_S, INTERVAL_MOST_S, unit="seconds"), "interval_s"),
+    interval=strict(number(None, INTERVAL_MIN_S, INTERVAL_MAX_S, unit="seconds"), "interval_s"),
     headers=strict(headers),
     body=strict(body),
     # Validated by `PollPlan.of`, because the interval is its upper limit.
     jitter=strict(anything, "jitter_s"),
     timeout=strict(number(TIMEOUT_S, 0.01, 3600, unit="seconds"), "timeout_s"),
     max_bytes=strict(whole_number(BYTES_MAX, 0, 2**31), "bytes_max"),
-    max_wait=strict(number(RETRY_AFTER_S_MAX, 0, INTERVAL_MOST_S, unit="seconds"), "wait_max_s"),
+    max_wait=strict(number(RETRY_AFTER_S_MAX, 0, INTERVAL_MAX_S, unit="seconds"), "wait_max_s"),
     decode=strict(choice(*DECODES)),
     on_change=strict(callback_name()),
     on_response=strict(callback_name()),
     next_request=strict(callback_name()),
     max_pages=strict(whole_number(PAGES_MAX, 1, 100_000), "pages_max"),
-    max_fresh=lenient(duration(None, INTERVAL_MOST_S, allow_zero=True), "fresh_max_s"),
+    max_fresh=lenient(duration(None, INTERVAL_MAX_S, allow_zero=True), "fresh_max_s"),
     on_request=ON_REQUEST,
     follow_redirects=Field(flag),
     trust_first_page=Field(flag),

@@ -86,8 +86,8 @@ def requested_delay_s(headers: Mapping[str, str]) -> float:
     """Return the seconds for which a successful response asks not to be polled again, or 0."""
     requested = headers.get("X-Poll-Interval", "").strip()
     # A date is only used together with the server's Date header.
-    again_s = retry_after_s(headers.get("Retry-After", ""), date=headers.get("Date", ""), wall=inf)
-    return max(float(requested) if _SECONDS.fullmatch(requested) else 0.0, again_s or 0.0)
+    retry_s = retry_after_s(headers.get("Retry-After", ""), date=headers.get("Date", ""), wall=inf)
+    return max(float(requested) if _SECONDS.fullmatch(requested) else 0.0, retry_s or 0.0)
 
 
 def _cached_s(headers: Mapping[str, str]) -> float:

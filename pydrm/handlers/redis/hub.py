@@ -23,7 +23,7 @@ import attrs
 from pydrm.agent.handles.failure import FailedAttempt
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.reports.backoff import Backoff
-from pydrm.handlers.delivery.bursts import make_room
+from pydrm.handlers.delivery.bursts import free_space
 from pydrm.handlers.redis.server import CommandRefused, ConnectionLost, Moved, RedisAddress
 from pydrm.system.clock import Clock, Random
 
@@ -35,7 +35,7 @@ OPEN_TIMEOUT_S = 10.0
 LEAVE_TIMEOUT_S = 0.25
 PING_S = 10.0
 STABLE_S = 5.0
-BACKOFF_LONGEST_S = 5.0
+BACKOFF_MAX_S = 5.0
 
 _PUSHES = {b"message": "SUBSCRIBE", b"pmessage": "PSUBSCRIBE", b"smessage": "SSUBSCRIBE"}
 _LEAVE = {"SUBSCRIBE": "UNSUBSCRIBE", "PSUBSCRIBE": "PUNSUBSCRIBE", "SSUBSCRIBE": "SUNSUBSCRIBE"}
@@ -55,13 +55,13 @@ class RedisHub:
     def __init__(self, address: RedisAddress, *, clock: Clock, random: Random) -> None:
         self._address = address
         self._clock = clock
-        self._backoff = Backoff(random, cap_s=BACKOFF_LONGEST_S)
+        self._backoff = Backoff(random, cap_s=BACKOFF_MAX_S)
         self._not_before = float("-inf")
         self._last_failure = FailedAttempt("")
         self._connecting = asyncio.Lock()
         self._link: RedisLink | None = None
         self._opened_at = float("-inf")
-        self._heard_at = float("-inf")
+        self._last_contact_at = float("-inf")
         self._expected: deque[_Expected] = deque()
         self._subscriptions: dict[Topic, list[ChannelSubscription]] = {}
         self._holds: dict[ChannelSubscription, Hold] = {}
@@ -149,7 +149,7 @@ class RedisHub:
                 self._record_failure(error)
                 raise
             self._link.follow_primary(lambda: next((held for held in self._holds.values() if held.valid), None))
-            self._opened_at = self._heard_at = self._clock.now()
+            self._opened_at = self._last_contact_at = self._clock.now()
             self._tasks = [
                 asyncio.create_task(self._listen(self._link), name=f"pydrm {self._address}"),
                 asyncio.create_task(self._watch(self._link), name=f"pydrm watch {self._address}"),
@@ -163,9 +163,9 @@ class RedisHub:
                     self._take(await link.read())
                 except CommandRefused as rejected:
                     self._complete(rejected)
-                self._heard_at = self._clock.now()
+                self._last_contact_at = self._clock.now()
                 while self._filled:
-                    await make_room(self._filled.pop())
+                    await free_space(self._filled.pop())
         except ConnectionLost as lost:
             await self._lose(link, str(lost))
         except Exception as error:  # noqa: BLE001 (untrusted input; the connection is unusable after any error)
@@ -178,7 +178,7 @@ class RedisHub:
             if self._link is not link:
                 # The connection was lost. A ping now would expect a reply on the next connection and misalign it.
                 return
-            silent_s = self._clock.now() - self._heard_at
+            silent_s = self._clock.now() - self._last_contact_at
             if silent_s > PING_S + max(PING_S, self._address.reply_timeout_s):
                 await self._lose(link, f"{self._address} has not responded for {silent_s:.0f} s")
                 return

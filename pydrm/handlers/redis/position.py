@@ -27,7 +27,7 @@ NONE = "0-0"
 # It is also the margin for a failover that the Sentinels have not announced yet, and for differences between clocks.
 LOST_S = 60.0
 # The same threshold as a fraction of all entries, for low-traffic streams.
-LOST_PART = 0.01
+LOST_FRACTION = 0.01
 
 
 @attrs.frozen
@@ -134,7 +134,7 @@ class StreamInfo:
             # If it has at least as many entries as were read, some of them are new.
             return False
         lost_s = (_order(mark.id)[0] - _order(self.last)[0]) / 1000
-        return lost_s <= LOST_S or (self.added > 0 and 0 < lost <= mark.number * LOST_PART)
+        return lost_s <= LOST_S or (self.added > 0 and 0 < lost <= mark.number * LOST_FRACTION)
 
 
 @attrs.frozen

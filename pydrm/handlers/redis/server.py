@@ -107,14 +107,14 @@ class RedisAddress:
 
 
 def url_warnings(resource: Resource) -> list[str]:
-    """Return the warning about the URL of *resource*, if any. For a URL with secrets, see `warn_of_secret_url`."""
+    """Return the warning about the URL of *resource*, if any. For a URL with secrets, see `warn_about_secret_url`."""
     with contextlib.suppress(InvalidResource, TemplateError):
         if not references([resource.get("url")]):
             return list(filter(None, [FieldReader.of(resource).field("url", redis_url).warning]))
     return []
 
 
-def warn_of_secret_url(address: RedisAddress, hold: Hold) -> str:
+def warn_about_secret_url(address: RedisAddress, hold: Hold) -> str:
     """Log and return the warning about a URL that only its holder can read, or return ""."""
     if not address.warning or not references([hold.resource.get("url")]):
         return ""

@@ -37,7 +37,7 @@ BACKLOG_MAX = 10_000
 BACKLOG_RESERVED = 16
 
 _THREADS = 8
-_LOG_AGAIN_S = 60.0
+_LOG_INTERVAL_S = 60.0
 
 
 @attrs.frozen(kw_only=True)
@@ -173,10 +173,10 @@ class AttemptQueue:
             self._lose(1, str(error) if isinstance(error, HandlerError) else type(error).__name__)
 
     def _lose(self, count: int, why: str) -> None:
-        """Log that *count* more attempts were not recorded, at most once per `_LOG_AGAIN_S`."""
+        """Log that *count* more attempts were not recorded, at most once per `_LOG_INTERVAL_S`."""
         self._lost, self._why = self._lost + count, why or self._why
         now = asyncio.get_running_loop().time()
-        if self._lost and now - self._logged_at >= _LOG_AGAIN_S:
+        if self._lost and now - self._logged_at >= _LOG_INTERVAL_S:
             extra = event("webhook.attempts_lost", log_fields(self._hold))
             logger.warning("delivery attempts not recorded: %d; %s", self._lost, self._why, extra=extra)
             self._lost, self._logged_at = 0, now

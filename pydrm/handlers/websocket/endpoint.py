@@ -36,7 +36,7 @@ from pydrm.handlers.fields.reader import (
 from pydrm.handlers.fields.route import CLIENT_CERTIFICATE, ProxySetting, proxy_setting, tls_ca_path
 from pydrm.handlers.fields.secrets import Secrets, with_placeholder_scheme
 from pydrm.handlers.fields.table import Field, FieldTable, lenient, strict
-from pydrm.handlers.fields.template import blame, render, render_json
+from pydrm.handlers.fields.template import invalid_field_hint, render, render_json
 from pydrm.handlers.net.libraries import parse_uri
 from pydrm.handlers.net.urls import as_sent
 from pydrm.handlers.websocket.options import WebsocketOptions, close_code, off_or, subprotocols, text_pongs
@@ -156,11 +156,13 @@ def _url(value: Json, values: Values) -> tuple[str, WebSocketURI]:
         raise InvalidField(f"must be a string, not {value!r}")
     url = with_placeholder_scheme(render(value, values, in_url_with_checkpoint), value, "wss")
     if not url.isprintable() or " " in url:
-        raise InvalidField(f"must not contain spaces or control characters: {value!r}{blame(value, values)}")
+        raise InvalidField(
+            f"must not contain spaces or control characters: {value!r}{invalid_field_hint(value, values)}"
+        )
     try:
         return url_parts(url)
     except InvalidURI as error:
-        raise InvalidField(f"{value!r} is not a valid URL: {error.msg}{blame(value, values)}") from None
+        raise InvalidField(f"{value!r} is not a valid URL: {error.msg}{invalid_field_hint(value, values)}") from None
     except ValueError:
         raise InvalidField(f"{value!r} is not a valid URL") from None
 

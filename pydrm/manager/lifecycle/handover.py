@@ -25,7 +25,7 @@ POLL_S = 0.01
 _NAMED = 20
 
 # The fraction of `drain_timeout` in which the handover should finish. The rest is a safety margin.
-_DRAIN_AIM = 0.7
+_DRAIN_TARGET = 0.7
 
 # During a leader election, the quorum briefly appears to be lost.
 MAJORITY_LOST_S = 1.0
@@ -52,13 +52,13 @@ class Handover:
 
     async def run(self) -> None:
         """Hand over this node's resources; stop trying early when no other node can take them."""
-        if not self._has_takers():
+        if not self._has_recipients():
             return
         me = (self._config.node, self._agent.incarnation)
         began = self._clock.now()
         at_first = self._engine.state.held_count(*me)
         deadline = began + self._config.drain_timeout
-        self._agent.hand_over_by(began + _DRAIN_AIM * self._config.drain_timeout)
+        self._agent.hand_over_by(began + _DRAIN_TARGET * self._config.drain_timeout)
         drain = asyncio.create_task(self._propose_drain(*me))
         takeover_possible = self._takeover_possible()
         while self._clock.now() < deadline and not self._has_failed() and next(takeover_possible):
@@ -94,9 +94,9 @@ class Handover:
         while True:
             if self._engine.status().has_majority:
                 majority_at = self._clock.now()
-            yield self._has_takers() and self._clock.now() - majority_at < MAJORITY_LOST_S
+            yield self._has_recipients() and self._clock.now() - majority_at < MAJORITY_LOST_S
 
-    def _has_takers(self) -> bool:
+    def _has_recipients(self) -> bool:
         return any(
             node.state is NodeState.ALIVE and node.name != self._config.node
             for node in list(self._engine.state.nodes.values())
@@ -107,7 +107,7 @@ async def wait_for_successor(engine: Engine, clock: Clock) -> None:
     """If this node leads, wait until another one does. An election timeout could cost the others their leases."""
     with contextlib.suppress(DrmError, TimeoutError):
         async with asyncio.timeout(_SUCCESSOR_TIMEOUT_S):
-            while not await engine.give_up_leadership():
+            while not await engine.step_down():
                 await clock.sleep(POLL_S)
 
 

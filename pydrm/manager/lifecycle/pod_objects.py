@@ -58,14 +58,14 @@ class _Template:
         # Without a mark, this pod's containers include its sidecars, which unrelated pods have too.
         resembles = any(map(self._resembles, containers)) or (any(same) and (self.is_marked or all(same)))
         if not is_selected:
-            return Role.LOOKALIKE if resembles or self.marked(item) else None
+            return Role.SIMILAR if resembles or self.marked(item) else None
         if resembles or self._own is None:
             return Role.REPLICA
         if any(one.has_variables or one.env_from or item.spec.can_write(one) for one in containers):
-            return Role.DOUBTFUL
+            return Role.UNCERTAIN
         if any(one.program[0] == mine.program[0] for one in containers for mine in self._mine):
-            return Role.DOUBTFUL
-        return Role.BYSTANDER
+            return Role.UNCERTAIN
+        return Role.UNRELATED
 
     def marked(self, item: PodObject) -> list[_Container]:
         """Return the containers whose own specification shows a replica, by the strongest sign that any of them has."""

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from msgspec.structs import replace
 
 from pydrm.config.config import Config
-from pydrm.core.decide.protocol import protocol_active, raisable
+from pydrm.core.decide.protocol import protocol_active, upgrade_target
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.records.definitions import SOURCE_PREFIX
 from pydrm.core.state.records.nodes import NodeState
@@ -87,10 +87,10 @@ async def add_configured(
         await node.describing.catch_up(REQUEST_TIMEOUT_S)
         await deploy.apply_if_due()
         waits_for = deploy.waits_for()
-    _warn_of_differences(config, node.engine.state, waits_for)
+    _warn_about_differences(config, node.engine.state, waits_for)
 
 
-def _warn_of_differences(config: Config, state: State, waits_for: str) -> None:
+def _warn_about_differences(config: Config, state: State, waits_for: str) -> None:
     """
     Warn about definitions that differ from the cluster's; otherwise an edited file would appear to be applied.
 
@@ -165,14 +165,18 @@ async def _wait_for_protocol(node: RunningNode, clock: Clock) -> None:
 async def _wait_for_newest_protocol(node: RunningNode, clock: Clock) -> None:
     """Wait briefly if a new cluster is about to raise its protocol: only then does it record who added a resource."""
     deadline = clock.now() + PEERS_TIMEOUT_S
-    while node.supervisor.upgrade_wait.is_over and raisable(node.engine.state) is not None and clock.now() < deadline:
+    while (
+        node.supervisor.upgrade_wait.is_over
+        and upgrade_target(node.engine.state) is not None
+        and clock.now() < deadline
+    ):
         await clock.sleep(POLL_S)
 
 
 def _all_capabilities_known(state: State) -> bool:
-    living = [name for name, known in dict(state.nodes).items() if known.lives]
+    alive_nodes = [name for name, known in dict(state.nodes).items() if known.is_alive]
     return protocol_active(state.settings, Since.PLACEMENT_CONSTRAINTS) and all(
-        name in state.capabilities for name in living
+        name in state.capabilities for name in alive_nodes
     )
 
 

@@ -26,7 +26,7 @@ _log = get_logger("pydrm.manager.signals")
 _SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 
 # asyncio has a handler for SIGINT, which cancels the main task.
-_DEADLY = (signal.SIGTERM, signal.SIGHUP)
+_FATAL_SIGNALS = (signal.SIGTERM, signal.SIGHUP)
 
 # `timeout` and some process managers signal both the process and its group, and wrappers such as `uv run` forward what
 # they receive. Signals within this time of the first count as one.
@@ -101,7 +101,7 @@ class CancelOnSignal:
         if task is not None:
             with contextlib.suppress(ValueError):
                 self._listener = _SignalListener(
-                    [number for number in _DEADLY if signal.getsignal(number) is signal.SIG_DFL], task.cancel
+                    [number for number in _FATAL_SIGNALS if signal.getsignal(number) is signal.SIG_DFL], task.cancel
                 )
 
     def close(self) -> None:

@@ -49,8 +49,8 @@ class VoteHandover:
             if now >= log_at:
                 log_at = math.inf
                 message = "%s waits up to %.0f s for %s to take its vote"
-                whom = " or ".join(await self._successors()) or "a new replica"
-                logger.info(message, node, deadline - now, whom, extra=event("node.vote_waiting", node=node))
+                successor_names = " or ".join(await self._successors()) or "a new replica"
+                logger.info(message, node, deadline - now, successor_names, extra=event("node.vote_waiting", node=node))
             await self._clock.sleep(_POLL_S)
         # The leader may allow one of three voters to exit with its vote.
         if self._engine.status().votes and (self._is_last() or not await self._may_exit()):

@@ -28,17 +28,17 @@ def plan_of(state: State, node: str, quorum: Quorum) -> Plan:
     nodes = dict(state.nodes)
     if node not in nodes:
         raise ClusterRefused(f"no node is called {node}; there are {', '.join(sorted(nodes))}", reason="not-found")
-    leaving = departure(state, node) if nodes[node].lives else []
-    to = Counter(one.taker for one in leaving if one.taker is not None)
-    unheld = sorted(one.assignment.resource for one in leaving if one.taker is None)
+    leaving = departure(state, node) if nodes[node].is_alive else []
+    to = Counter(one.recipient for one in leaving if one.recipient is not None)
+    unheld = sorted(one.assignment.resource for one in leaving if one.recipient is None)
     groups = Counter(one.assignment.group for one in leaving if one.assignment.group)
     budgets = {group: budget for group in groups if (budget := state.budgets.get(group)) is not None}
     problems = [
         *filter(None, [quorum.problem_of_stopping(node)]),
-        *_without_takers(state, node, [one.assignment for one in leaving if one.taker is None]),
+        *_without_recipients(state, node, [one.assignment for one in leaving if one.recipient is None]),
         *(f"{name} is cordoned, and would get {to[name]} of them" for name in sorted(to) if name in state.cordons),
         *_sessions_missing(budgets, groups),
-        *_room_missing(state, leaving),
+        *_capacity_missing(state, leaving),
     ]
     if state.settings is not None and state.settings.recovering:
         problems.append("the cluster was recovered, and no resources are assigned yet")
@@ -53,7 +53,7 @@ def plan_of(state: State, node: str, quorum: Quorum) -> Plan:
     }
 
 
-def _without_takers(state: State, node: str, unheld: Sequence[Assignment]) -> Iterator[str]:
+def _without_recipients(state: State, node: str, unheld: Sequence[Assignment]) -> Iterator[str]:
     """Yield a problem if resources would be left unassigned, with the reason for the first one."""
     if unheld:
         first = min(unheld, key=lambda assignment: assignment.resource)
@@ -68,8 +68,10 @@ def _sessions_missing(budgets: dict[str, Budget], groups: Counter[str]) -> Itera
             yield f"{group} allows {max(left, 0)} more connections in these 24 hours, and {groups[group]} are needed"
 
 
-def _room_missing(state: State, leaving: Sequence[StopPlan]) -> Iterator[str]:
-    crowded = [one for one in leaving if one.taker is not None and one.taker not in state.cordons and not one.is_good]
+def _capacity_missing(state: State, leaving: Sequence[StopPlan]) -> Iterator[str]:
+    crowded = [
+        one for one in leaving if one.recipient is not None and one.recipient not in state.cordons and not one.is_good
+    ]
     without = Counter(one.assignment.group for one in crowded)
     for group, count in sorted(without.items()):
         yield f"{group} allows {state.per_node.get(group)} connections at each node, which leaves no room for {count}"
@@ -96,18 +98,18 @@ def left_at(state: State, node: str) -> list[LeftRow]:
     there = [assignment for key in keys if (assignment := state.assignments.get(key)) is not None]
     cordon = state.cordons.get(node)
     departures = {one.assignment.key: one for one in departure(state, node)}
-    objections = Blockers(state, node)
+    blockers = Blockers(state, node)
     rows: list[LeftRow] = []
     for assignment in sorted(there, key=lambda one: one.key):
         if assignment.phase is not Phase.HELD:
-            rows.append({"id": assignment.resource, "goes_on": True, "why": _on_its_way(assignment, node)})
+            rows.append({"id": assignment.resource, "goes_on": True, "why": _describe_move(assignment, node)})
             continue
         leaves = departures.get(assignment.key)
         if cordon is None or not cordon.drains:
             goes_on, why = False, f"{node} is no longer being drained"
-        elif leaves is None or leaves.taker is None:
-            goes_on, why = False, objections.to(assignment)
-        elif leaves.taker in state.cordons:
+        elif leaves is None or leaves.recipient is None:
+            goes_on, why = False, blockers.to(assignment)
+        elif leaves.recipient in state.cordons:
             goes_on, why = False, "only cordoned nodes could take it"
         elif not leaves.is_good:
             goes_on, why = False, f"all other nodes are at their connection limit for {assignment.group}"
@@ -117,7 +119,7 @@ def left_at(state: State, node: str) -> list[LeftRow]:
     return rows
 
 
-def _on_its_way(assignment: Assignment, node: str) -> str:
+def _describe_move(assignment: Assignment, node: str) -> str:
     holder, target = assignment.holder, assignment.target
     if assignment.phase is Phase.OPENING and target is not None:
         return f"{target.node} is not ready to open it{f': {target.detail}' if target.detail else ''}"

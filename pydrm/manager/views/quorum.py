@@ -35,7 +35,7 @@ class Quorum:
         unavailable = {}
         for name in status.voters:
             node = state.nodes.get(name)
-            if node is None or not node.lives:
+            if node is None or not node.is_alive:
                 unavailable[name] = "down"
             elif node.state is NodeState.DRAINING:
                 unavailable[name] = "stopping"

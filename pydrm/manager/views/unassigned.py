@@ -50,7 +50,7 @@ class Unassigned:
         if self._candidates is None:
             self._candidates = Candidates(self._state)
         candidates = self._candidates
-        if not candidates.nodes or not candidates.fit_nowhere(needs):
+        if not candidates.nodes or not candidates.is_unplaceable(needs):
             return ""
         has = [f"{name} has {candidates.lacks(name, needs)}" for name in candidates.nodes]
         more = len(has) - _NODES_NAMED

@@ -9,7 +9,7 @@ import msgspec
 from pydrm.text.parsing import as_utf8
 
 # The decoder holds the GIL until it returns, which takes about a millisecond for this many bytes.
-AT_ONCE_BYTES_MAX = 256 * 1024
+UNCHUNKED_BYTES_MAX = 256 * 1024
 
 # Each level that is split scans its part again.
 _SPLIT_LEVELS_MAX = 8
@@ -31,7 +31,7 @@ def decode_json(data: bytes) -> Any:
 
 def _decoded(data: bytes | msgspec.Raw, level: int) -> Any:
     view = memoryview(data)
-    if view.nbytes > AT_ONCE_BYTES_MAX and level < _SPLIT_LEVELS_MAX:
+    if view.nbytes > UNCHUNKED_BYTES_MAX and level < _SPLIT_LEVELS_MAX:
         match bytes(view[:64]).lstrip()[:1]:
             case b"{":
                 return {name: _inside(value, level + 1) for name, value in _object.decode(data).items()}

@@ -26,12 +26,18 @@ from pydrm.handlers.fields.reader import FieldReader
 from pydrm.handlers.fields.route import DIRECT, Route
 from pydrm.handlers.fields.secrets import SecretMissing, Secrets, reading
 from pydrm.handlers.http.conditional import NO_VALIDATORS, Validators
-from pydrm.handlers.http.page_cache import UNCONDITIONAL_EVERY, CachedPage, LinkOutdated, PageCache, may_be_page_error
+from pydrm.handlers.http.page_cache import (
+    UNCONDITIONAL_INTERVAL,
+    CachedPage,
+    LinkOutdated,
+    PageCache,
+    may_be_page_error,
+)
 from pydrm.handlers.http.rejection import failed_request, failed_response
 from pydrm.handlers.http.response import BodyTooLong, HttpResponse, RequestFailed, all_lines
 from pydrm.handlers.net.urls import without_query
 from pydrm.sources.fetching import UNCONDITIONAL, Api, FetchedList, Fetcher, printable, unusable
-from pydrm.sources.formats.chunked_json import AT_ONCE_BYTES_MAX
+from pydrm.sources.formats.chunked_json import UNCHUNKED_BYTES_MAX
 from pydrm.sources.http.page import Page, format_of, read_page
 from pydrm.sources.http.request import HttpRequest, NoNextPage, next_link, next_url
 from pydrm.sources.http.secret import revealed
@@ -168,7 +174,7 @@ class _HttpFetcher:
         if not (self._request.trust_first_page or self._request.next):
             fetched_s = known.get("fetched_s")
             age_s = abs(self._clock.wall() - fetched_s) if isinstance(fetched_s, float) else inf
-            if age_s >= UNCONDITIONAL_EVERY * self._poll_s:
+            if age_s >= UNCONDITIONAL_INTERVAL * self._poll_s:
                 return NO_VALIDATORS
         values = [known.get(name) for name in ("etag", "last_modified", "at")]
         return Validators(*(value if isinstance(value, str) else "" for value in values))
@@ -246,7 +252,7 @@ class _HttpFetcher:
             raise unusable(f"{without_query(url)} returned 304 for an unconditional request")
         read = partial(read_page, self._request, response, url, secrets)
         is_json = (self._request.format or format_of(response, url)) == "json"
-        return read() if is_json and len(response.body) <= AT_ONCE_BYTES_MAX else await to_thread(read)
+        return read() if is_json and len(response.body) <= UNCHUNKED_BYTES_MAX else await to_thread(read)
 
     def _next(self, first: str, current: str, response: HttpResponse, content: object) -> str | None:
         try:

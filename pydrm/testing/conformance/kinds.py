@@ -74,7 +74,7 @@ async def check_kind(
         await counterpart.stop()
 
 
-Scene = Callable[[Checked], Awaitable[None]]
+Scenario = Callable[[Checked], Awaitable[None]]
 
 
 async def _opens(checked: Checked) -> None:

@@ -30,7 +30,7 @@ from pydrm.testing.simulation.voter_faults import VoterFaults
 __all__ = ["Life", "Misfortune", "RandomFaults", "live"]
 
 _SLICE_S = 0.1
-_MOODS = ("calm", "calm", "calm", "slow", "raises", "stubborn", "refuses")
+_BEHAVIOURS = ("calm", "calm", "calm", "slow", "raises", "stubborn", "refuses")
 
 
 @attrs.frozen
@@ -126,7 +126,7 @@ class RandomFaults:
         self._over = False
         # A run replaces disks or removes voters, not both: otherwise all remaining voters could have lost their state.
         self._may_forget = self._random.random() < 0.5
-        self._revoting = False
+        self._readding = False
         self._forgotten = ""
         self._takes: bool | None = None
         self._voter_faults: object = VoterFaults(cluster, self._random) if "resize" in rates else None
@@ -149,7 +149,7 @@ class RandomFaults:
             for what, rate in self._rates.items():
                 if self._random.random() < rate * _SLICE_S:
                     (getattr(self._voter_faults, what, None) or getattr(self, f"_{what}"))()
-            self._restart_some()
+            self._restart_batch()
             self._cluster.run(_SLICE_S)
             if self._cluster.is_broken:
                 break
@@ -166,7 +166,7 @@ class RandomFaults:
         if "list_changes" in self._rates:
             self._keep_source()
             return
-        if random.random() < 0.15 and self._has_room():
+        if random.random() < 0.15 and self._has_capacity():
             self._made += 1
             cluster.add(self._resource(f"r{self._made}"), via=self._any_node())
         if random.random() < 0.05:
@@ -174,7 +174,7 @@ class RandomFaults:
         if random.random() < 0.03 and (known := self._known()):
             cluster.remove(random.choice(known), via=self._any_node())
 
-    def _has_room(self) -> bool:
+    def _has_capacity(self) -> bool:
         cluster = self._cluster
         if isinstance(cluster, SimulatedReplicas):
             # Each resource costs CPU time on every pod, and a rollout has up to twice as many pods.
@@ -222,7 +222,9 @@ class RandomFaults:
         return sorted(id for id, wanted in cluster.acknowledged.items() if wanted and id not in cluster.uncertain)
 
     def _resource(self, id: str) -> Resource:
-        made = Resource(id, kind=self._kind, mood=self._random.choice(_MOODS), version=self._random.randrange(10**6))
+        made = Resource(
+            id, kind=self._kind, mood=self._random.choice(_BEHAVIOURS), version=self._random.randrange(10**6)
+        )
         if "change_traits" not in self._rates:
             return made
         wanted: dict[str, Any] = {"kind": self._random.choice(["held", "rare"])}
@@ -252,14 +254,14 @@ class RandomFaults:
         one, other = self._random.sample(sorted(self._cluster.nodes), 2)
         return one, other
 
-    def _later(self, least_s: float, most_s: float, call: Callable[[], None]) -> None:
-        def unless_over() -> None:
+    def _later(self, min_s: float, max_s: float, call: Callable[[], None]) -> None:
+        def unless_finished() -> None:
             if not self._over:
                 call()
 
-        self._cluster.scheduler.call_later(least_s + (most_s - least_s) * self._random.random(), unless_over)
+        self._cluster.scheduler.call_later(min_s + (max_s - min_s) * self._random.random(), unless_finished)
 
-    def _restart_some(self) -> None:
+    def _restart_batch(self) -> None:
         for name, node in self._cluster.nodes.items():
             if not node.host.alive and self._random.random() < 0.5 * _SLICE_S:
                 self._cluster.mend_disk(name)
@@ -394,14 +396,14 @@ class RandomFaults:
     def _revote(self) -> None:
         """Remove one node from the voters, and add it back later."""
         cluster = self._cluster
-        if (self._may_forget and "replace_disk" in self._rates) or self._revoting or not cluster.formed:
+        if (self._may_forget and "replace_disk" in self._rates) or self._readding or not cluster.formed:
             return
-        self._revoting = True
+        self._readding = True
         name = self._any_node()
         cluster.change_voters("remove", name, via=self._any_node())
 
         def back() -> None:
-            self._revoting = False
+            self._readding = False
             cluster.change_voters("add", name, via=self._other_than(name))
 
         self._later(1.0, 6.0, back)
@@ -461,9 +463,9 @@ class RandomFaults:
 
     def _list_mood(self) -> None:
         cluster = self._cluster
-        moods: list[Callable[[], None]] = [partial(cluster.list_lies, how) for how in LIES]
-        moods += [cluster.list_is_down, partial(cluster.list_is_late, 3 * self._random.random())]
-        self._random.choice(moods)()
+        behaviours: list[Callable[[], None]] = [partial(cluster.list_lies, how) for how in LIES]
+        behaviours += [cluster.list_is_down, partial(cluster.list_is_late, 3 * self._random.random())]
+        self._random.choice(behaviours)()
         self._later(0.1, 3.0, cluster.list_works)
 
     def _list_late(self) -> None:

@@ -88,7 +88,7 @@ class SimHost:
         self._engine_busy_until = float("-inf")
         self._disk_stalls_until = float("-inf")
         self._on_resume: list[Callable[[], None]] = []
-        self._dies_writing = False
+        self._crashes_during_write = False
         self._starved_until, self._starved_reading_s = float("-inf"), 0.0
 
     def _make_loop(self, name: str) -> SimLoop:
@@ -108,7 +108,7 @@ class SimHost:
 
     def kill_writing(self) -> None:
         """Kill the process (kill -9) during its next write, which a randomly timed kill would rarely hit."""
-        self._dies_writing = self.alive
+        self._crashes_during_write = self.alive
 
     def kill(self, *, power: bool = False) -> None:
         """Kill the process (kill -9), or cut the *power*. Writes in progress may be partly on disk."""
@@ -209,7 +209,7 @@ class SimHost:
         return _SimLoopThread(self.app, self.aside, main)
 
     def call_repeatedly(self, new_look: Callable[[], Check], name: str) -> RepeatedCalls:
-        self._repeated_calls = _Looking(self, new_look())
+        self._repeated_calls = _PeriodicCalls(self, new_look())
         return self._repeated_calls
 
     def exit(self, code: int, why: str = "") -> None:
@@ -236,8 +236,8 @@ class SimHost:
     def in_a_thread(self, work: Callable[[], None]) -> None:
         """Run *work* after the disk latency. If the process is killed earlier, it dies in the middle of *work*."""
         self._threads.append(work)
-        if self._dies_writing:
-            self._dies_writing = False
+        if self._crashes_during_write:
+            self._crashes_during_write = False
             self.scheduler.call_later(0.0, self.kill)
 
         def done() -> None:
@@ -263,25 +263,25 @@ class _Clock:
         await asyncio.sleep(seconds)
 
 
-class _Looking:
+class _PeriodicCalls:
     """Periodic calls that neither loop can block. They pause and terminate with the process."""
 
     def __init__(self, host: SimHost, look: Check) -> None:
         self._host = host
-        self._look = look
+        self._check = look
         self._stopped = False
-        host.scheduler.call_later(0.0, self._go_on)
+        host.scheduler.call_later(0.0, self._resume)
 
     def stop(self) -> None:
         self._stopped = True
 
-    def _go_on(self) -> None:
+    def _resume(self) -> None:
         if self._stopped:
             return
         if self._host.paused:
-            self._host.when_resumed(self._go_on)
+            self._host.when_resumed(self._resume)
             return
-        self._host.scheduler.call_later(self._host.true_seconds(self._look()), self._go_on)
+        self._host.scheduler.call_later(self._host.true_seconds(self._check()), self._resume)
 
 
 class _SimLoopThread:

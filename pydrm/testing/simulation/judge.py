@@ -15,7 +15,7 @@ from __future__ import annotations
 import math
 from collections.abc import Collection, Mapping
 
-from pydrm.core.decide.placement.rebalance import shunned
+from pydrm.core.decide.placement.rebalance import former_holders
 from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.records.assignments import Assignment, Phase
@@ -79,8 +79,8 @@ class Judge:
     def _check_durability(self, node: SimulatedNode, state: State, index: int) -> None:
         cluster_id = _cluster_id(state)
         for id, (where, since) in self._acknowledged_at.items():
-            heard_of = where == cluster_id and since <= index and id not in self.uncertain
-            if heard_of and not _matches(state, id, self.acknowledged[id]):
+            is_known = where == cluster_id and since <= index and id not in self.uncertain
+            if is_known and not _matches(state, id, self.acknowledged[id]):
                 self.object(f"{node.name} lost the acknowledged state of {id} at index {index}")
 
     def _lost(self, state: State) -> str:
@@ -177,7 +177,7 @@ def _can_rebalance(state: State, loads: Mapping[str, int], *, are_alike: bool) -
     capabilities = getattr(state, "capabilities", None)  # nodes of other versions have none
     if capabilities and not are_alike and (capabilities.capacities_differ or not capabilities.are_alike):
         return any(a.failed and not _is_pinned(state, a) for a in state.assignments.values())
-    there = (a for a in state.assignments.values() if not a.previous and not shunned(state, a.resource))
+    there = (a for a in state.assignments.values() if not a.previous and not former_holders(state, a.resource))
     if protocol_active(state.settings, Since.SOURCES_STAY):
         there = (a for a in there if not state.records[a.resource].definition.is_source)
     free = (a for a in there if not _is_pinned(state, a))

@@ -55,7 +55,7 @@ class SimulatedKubernetes(SimulatedReplicas):
         self.api_requests = self._moves = 0
         self._templates: dict[str, Template] = {}
         self._foreign: set[str] = set()
-        self._squatters: dict[str, Any] = {}  # listeners, by address
+        self._foreign_listeners: dict[str, Any] = {}  # listeners, by address
         self._isolated: set[str] = set()
         self._with_state: set[str] = set()
 
@@ -101,7 +101,7 @@ class SimulatedKubernetes(SimulatedReplicas):
             host = SimHost(f"{namespace}/{former}", self.scheduler, self.network, Random(self.random.random()))
             accept: Callable[[], Any] = partial(Link, _ForeignLeader(f"{former}:{PORT}", namespace))
             self.network.give_address(host.name, former)
-            self._squatters[former] = self.network.listen(host, host.aside, accept, former, PORT)
+            self._foreign_listeners[former] = self.network.listen(host, host.aside, accept, former, PORT)
 
     def isolate_pods(self, names: Collection[str]) -> None:
         """Separate these pods from all others, including future ones, until `heal`."""
@@ -134,8 +134,8 @@ class SimulatedKubernetes(SimulatedReplicas):
         ]
 
     def _start_process(self, name: str) -> None:
-        if self._ip(name) in self._squatters:
-            self._squatters.pop(self._ip(name)).close()
+        if self._ip(name) in self._foreign_listeners:
+            self._foreign_listeners.pop(self._ip(name)).close()
         super()._start_process(name)
 
     def _cut(self, name: str, others: Collection[str]) -> None:
@@ -173,8 +173,8 @@ class SimulatedKubernetes(SimulatedReplicas):
             else:
                 del self.reports[name]
 
-    def _look(self) -> None:
-        super()._look()
+    def _check(self) -> None:
+        super()._check()
         for name, node in self.nodes.items():
             if node.state is not None and node.state.settings is not None:
                 self._with_state.add(node.member_name)
@@ -212,7 +212,7 @@ class _ForeignLeader:
             leader = {"has_quorum": True, "leads": True, "voters": (me,), "revision": 1, "namespace": self.namespace}
             status = ReplicaStatus(cluster, me.name, me.replica_id, "voter", me.address, cluster_id="foreign")
             link.send(ProbeResponse(replace(status, **leader)))
-        link.hang_up()
+        link.close_after_flush()
 
     def link_opened(self, link: Link) -> None: ...
 

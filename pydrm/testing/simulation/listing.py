@@ -82,13 +82,13 @@ class SimListing:
         await asyncio.sleep(_LATENCY_S * self._random.random())
         if self.down:
             raise Temporary("the list is down")
-        response = None if known == self.serial and not self.lies else (self.serial, self._told())
+        response = None if known == self.serial and not self.lies else (self.serial, self._served_entries())
         if response is not None:
             self.served = self.serial
         await asyncio.sleep(_LATENCY_S * self._random.random() + self.late_s * self._random.random())
         return response
 
-    def _told(self) -> list[dict[str, Json]]:
+    def _served_entries(self) -> list[dict[str, Json]]:
         entries: dict[str, dict[str, Json]] = {id: {"id": id, "version": since} for id, since in self.now().items()}
         match self.lies:
             case "short":

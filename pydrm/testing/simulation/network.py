@@ -21,7 +21,7 @@ from pydrm.testing.simulation.scheduler import Scheduler, SimLoop
 __all__ = ["SimNetwork"]
 
 _LATENCY_S = 0.0002
-_TORN_SHARE = 0.02
+_TORN_FRACTION = 0.02
 
 
 class SimNetwork:
@@ -109,7 +109,7 @@ class SimNetwork:
 
     def torn_at(self, size: int) -> int:
         """Return the offset at which to split a message. Usually it is *size* or more, which means no split."""
-        return int(size * self._random.random() / _TORN_SHARE) if size else 0
+        return int(size * self._random.random() / _TORN_FRACTION) if size else 0
 
     def is_cut(self, source: str, target: str) -> bool:
         return (source, target) in self._cut

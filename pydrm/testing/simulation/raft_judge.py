@@ -27,7 +27,7 @@ class _Seen:
     """A node's state after an event. A change of *key* triggers a check."""
 
     key: tuple[object, ...]
-    stood_in: int | None
+    campaign_terms: int | None
     led_in: int | None
     applied: int
     voters: dict[str, str]
@@ -64,7 +64,7 @@ class RaftJudge:
         if vote is not None:
             self._votes[cluster, term, vote].add((name, replica.replica_id))
         wins = leads and before.led_in != term
-        if (wins or (stands and before.stood_in != term)) and _proves_newer_voters(journal, before.applied):
+        if (wins or (stands and before.campaign_terms != term)) and _proves_newer_voters(journal, before.applied):
             self._violated(f"{node.name} campaigns in term {term} with an outdated voter list")
         if wins:
             self._check_leader(name, cluster, term, before.voters, journal)
@@ -80,11 +80,11 @@ class RaftJudge:
         if any(node.is_old_copy for node in self._nodes):
             return  # a voter has lost entries, which breaks Raft's assumptions
         first = journal.base[0]
-        for since, (index, its_term) in self._committed[cluster].items():
+        for since, (index, entry_term) in self._committed[cluster].items():
             if (
                 since < term
                 and index >= first
-                and (index > journal.last_index or journal[index - first][2] != its_term)
+                and (index > journal.last_index or journal[index - first][2] != entry_term)
             ):
                 self._violated(f"{name} leads in term {term} without the committed entry {index}")
 

@@ -229,7 +229,7 @@ class _ReleaseListing(SimListing):
         self.serial = release.number
         self._release = release
 
-    def _told(self) -> list[dict[str, Json]]:
+    def _served_entries(self) -> list[dict[str, Json]]:
         return self._release.entries()
 
 

@@ -7,14 +7,14 @@ A lost quorum is a violation unless the run destroyed half or more of the curren
     Rule 2.  The run is responsible if it killed the process or deleted the directory, if the process exited with code
              70, or if it stayed for `drain_timeout` after SIGTERM. Any other exit is the cluster's own fault.
     Rule 3.  A voter no longer counts as destroyed *at once* when the cluster has had a chance to move its vote: a
-             replacement has become ready without it, or for `CHANCE_S` beyond a lease there was no other fault, a
+             replacement has become ready without it, or for `GRACE_S` beyond a lease there was no other fault, a
              quorum was running, and the vote had somewhere to go.
     Rule 4.  A resource may destroy two voters before it can be suspected. After that it counts for one at a time,
              once protocol 4 is active.
     Rule 5.  One of three voters may stop with its vote if it has a directory. If that is then deleted, the cluster is
              no worse off than with two voters.
     Rule 6.  A vote is *vacant* if there are too few voters, or if one is destroyed. A replica that could take it must
-             not wait for `CHANCE_S` beyond a lease while a quorum is running and there is no other fault. This is a
+             not wait for `GRACE_S` beyond a lease while a quorum is running and there is no other fault. This is a
              violation even if the quorum survives, because rule 3 only counts the voters that remain.
 """
 
@@ -29,7 +29,7 @@ from pydrm.core.state.records.settings import Settings
 
 __all__ = ["End", "Member", "QuorumJudge"]
 
-CHANCE_S = 6.0
+GRACE_S = 6.0
 _JOIN_S = 12.0  # several probe rounds, each of which waits for silent addresses
 
 
@@ -63,9 +63,9 @@ class QuorumJudge:
     """Replicas are identified by their names in the replicated state."""
 
     def __init__(self, lease_ttl: float) -> None:
-        self._chance_s = lease_ttl + CHANCE_S
+        self._grace_s = lease_ttl + GRACE_S
         self._endings: dict[str, _Ending] = {}
-        self._no_chance_at: dict[str, float] = {}
+        self._no_grace_at: dict[str, float] = {}
         self._waits_since: dict[tuple[str, int, bool], float] = {}
 
     def stopping(self, name: str, now: float) -> None:
@@ -93,11 +93,11 @@ class QuorumJudge:
             ending = self._endings[name]
             can_move = bool(spares) or len(voters) > 3 if ending.end else bool(staying)
             if not has_quorum or not can_move:
-                self._no_chance_at[name] = now
+                self._no_grace_at[name] = now
                 continue
-            since = max(ending.at, disturbed_at, self._no_chance_at.get(name, 0.0))
+            since = max(ending.at, disturbed_at, self._no_grace_at.get(name, 0.0))
             is_replaced = ending.end and any(one.is_ready and one.started_at > ending.at for one in spares)
-            ending.is_overdue |= bool(is_replaced) or now - since > self._chance_s
+            ending.is_overdue |= bool(is_replaced) or now - since > self._grace_s
 
     def has_vacancy(self, settings: Settings, wanted: int) -> bool:
         return sum(not self.is_destroyed(voter.name) for voter in settings.voters) < wanted
@@ -113,7 +113,7 @@ class QuorumJudge:
         keys = [(name, settings.voters_revision, has_joined) for name, has_joined in candidates.items()]
         self._waits_since = {key: self._waits_since.get(key, now) for key in keys}
         waits = self._waits_since.items()
-        return [name for (name, _, joined), since in waits if now - since > (self._chance_s if joined else _JOIN_S)]
+        return [name for (name, _, joined), since in waits if now - since > (self._grace_s if joined else _JOIN_S)]
 
     def has_lost_quorum(self, settings: Settings) -> bool:
         return 2 * sum(self.is_destroyed(voter.name) for voter in settings.voters) >= len(settings.voters)

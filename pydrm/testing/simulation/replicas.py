@@ -415,7 +415,7 @@ class SimulatedReplicas(SimulatedCluster):
             if self.operates:
                 self._operate()
             super().run(min(_STEP_S, end - self.scheduler.now))
-            self._look()
+            self._check()
 
     def settle(self, within: float = 180.0) -> None:
         self.crashing.clear()
@@ -423,7 +423,7 @@ class SimulatedReplicas(SimulatedCluster):
             self.replicas = max(self.replicas, 3)  # a suspect would wait for minutes
         super().settle(within)
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         now = self.scheduler.now
         for name, node in self.nodes.items():
             cluster_id = self.cluster_id(name)
@@ -434,7 +434,7 @@ class SimulatedReplicas(SimulatedCluster):
             if settings is not None:
                 known = self._newest.get(settings.cluster_id, settings)
                 self._newest[settings.cluster_id] = max(settings, known, key=lambda one: one.voters_revision)
-            self._look_at(node)
+            self._inspect_node(node)
         for name, node in self.nodes.items():
             is_available = node.state is not None and not (node.host.paused or node.is_old_copy or self._stops(name))
             self._pods[name].applied = (self.cluster_id(name), node.applied) if is_available else None
@@ -444,7 +444,7 @@ class SimulatedReplicas(SimulatedCluster):
         elif now - self._one_viable_at > _BOTH_VIABLE_S:
             self._judge.object(f"there are two clusters: {' and '.join(viable)}")
         if self.cluster_ids:
-            self._look_at_quorum(self._newest.get(self.cluster_ids[-1]))
+            self._check_quorum(self._newest.get(self.cluster_ids[-1]))
 
     def _record_member(self, node: SimulatedNode) -> None:
         pod = self._pods[node.name]
@@ -458,7 +458,7 @@ class SimulatedReplicas(SimulatedCluster):
         replica = self.nodes[name]._replica
         return name in self._kill_at or (replica is not None and replica._members.stopping)
 
-    def _look_at_quorum(self, settings: Settings | None) -> None:
+    def _check_quorum(self, settings: Settings | None) -> None:
         now, judge = self.scheduler.now, self._quorum_judge
         if self._is_disturbed():
             self._disturbed_at = now
@@ -515,7 +515,7 @@ class SimulatedReplicas(SimulatedCluster):
             self.network.is_cut(*pair) for pair in permutations(self.nodes, 2)
         )
 
-    def _look_at(self, node: SimulatedNode) -> None:
+    def _inspect_node(self, node: SimulatedNode) -> None:
         running = node._node
         if running is None:
             return
@@ -580,7 +580,7 @@ class SimulatedReplicas(SimulatedCluster):
         # Without a spare, a dead voter may stay in the list.
         if settings is None or len(voting) != min(self._voters, len(self.nodes)):
             return f"the voters are {', '.join(self.voting())}, and the pods {', '.join(self.nodes)}"
-        if self._crowding(voting) > min(map(self._crowding, combinations(self.nodes, len(voting)))):
+        if self._colocation(voting) > min(map(self._colocation, combinations(self.nodes, len(voting)))):
             return f"the votes of {', '.join(voting)} could be spread over more zones or machines"
         known = {*(pod.member for pod in self._pods.values()), *(voter.name for voter in settings.voters)}
         for state in self._states():
@@ -588,7 +588,7 @@ class SimulatedReplicas(SimulatedCluster):
                 return f"the state still has {', '.join(sorted(gone))}"
         return super()._unsettled()
 
-    def _crowding(self, pods: Collection[str]) -> tuple[int, int]:
+    def _colocation(self, pods: Collection[str]) -> tuple[int, int]:
         """Return the largest numbers of *pods* in one zone, and on one machine."""
         zones = Counter(self._pods[name].zone or name for name in pods)
         machines = Counter(self.nodes[name].host.machine for name in pods)

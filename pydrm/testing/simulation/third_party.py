@@ -158,7 +158,7 @@ class SimThirdParty:
         self._newest: dict[str, Connection] = {}
         self._saved: dict[str, tuple[int, int]] = {}
         self._done: dict[str, tuple[int, Connection]] = {}
-        self._begins_anew: set[str] = set()
+        self._restarts_position: set[str] = set()
 
     @property
     def stalls(self) -> bool:
@@ -257,7 +257,7 @@ class SimThirdParty:
     def did(self, connection: Connection, instant: int) -> None:
         """Record the action for *instant*, and check that a resource's instants are strictly increasing."""
         last, by = self._done.get(connection.resource, (-1, connection))
-        if instant <= last and connection.resource not in self._begins_anew:
+        if instant <= last and connection.resource not in self._restarts_position:
             self._violate(
                 f"{connection.host.name} repeats instant {instant} of {connection.resource} with token "
                 f"{connection.token}; {by.host.name} had reached instant {last} with token {by.token}"
@@ -271,7 +271,7 @@ class SimThirdParty:
 
     def went_on(self, connection: Connection, position: int) -> None:
         token, saved = self._saved.get(connection.resource, (0, 0))
-        if connection.token >= token and position < saved and connection.resource not in self._begins_anew:
+        if connection.token >= token and position < saved and connection.resource not in self._restarts_position:
             self._violate(
                 f"{connection.host.name} resumes {connection.resource} from position {position} with token "
                 f"{connection.token}, but position {saved} was saved with token {token}"
@@ -279,7 +279,7 @@ class SimThirdParty:
 
     def may_begin_anew(self, resource: str) -> None:
         """Record that removal of *resource* was requested. If it is added again, it may start from the beginning."""
-        self._begins_anew.add(resource)
+        self._restarts_position.add(resource)
 
     def host_gone(self, host: Host) -> None:
         """Close a dead process's open and pending connections, as its kernel would."""
@@ -298,9 +298,9 @@ class SimThirdParty:
 
     def check(self, resource: str) -> None:
         """Check that *resource* has at most one holder, not counting those that a pause prevented from closing."""
-        able = [connection for connection in self._open.get(resource, ()) if self._is_accountable(connection.host)]
-        if len(able) > 1:
-            who = " and ".join(f"{connection.host.name} (token {connection.token})" for connection in able)
+        eligible = [connection for connection in self._open.get(resource, ()) if self._is_accountable(connection.host)]
+        if len(eligible) > 1:
+            who = " and ".join(f"{connection.host.name} (token {connection.token})" for connection in eligible)
             self._violate(f"{resource} is held by {who}")
 
     def check_all(self) -> None:

@@ -22,7 +22,7 @@ class VoterFaults:
         self._cluster = cluster
         self._random = random
         self._grows = False
-        self._fewest = random.choice([1, 3, 3, 3])
+        self._voters_min = random.choice([1, 3, 3, 3])
         # Without snapshots, a restart replays every former list of voters.
         self._has_snapshots = random.random() < 0.5
         for node in cluster.nodes.values() if not self._has_snapshots else ():
@@ -33,7 +33,7 @@ class VoterFaults:
         voters, spares = self._voters(), self._spares()
         if not self._is_idle():
             return
-        self._grows = bool(spares) and (self._grows or len(voters) <= self._fewest)
+        self._grows = bool(spares) and (self._grows or len(voters) <= self._voters_min)
         if emptied := [name for name in voters if self._cluster.nodes[name].is_out]:
             self._change("replace", emptied[0])
         elif self._grows:
@@ -62,7 +62,7 @@ class VoterFaults:
     def lose_leader_in_removal(self) -> None:
         """Cut the leader's power when only some nodes know that a removal is committed, and expect a new leader."""
         cluster, random = self._cluster, self._random
-        leader = self._calm_leader() if len(self._voters()) > 3 else None
+        leader = self._stable_leader() if len(self._voters()) > 3 else None
         if leader is None:
             return
         others = [name for name in self._voters() if name != leader]
@@ -90,7 +90,7 @@ class VoterFaults:
         The returning voter connects to the spare first. The two are isolated as soon as it learns of the change.
         """
         cluster, random = self._cluster, self._random
-        leader = self._calm_leader() if self._may_empty_a_disk() else None
+        leader = self._stable_leader() if self._may_empty_a_disk() else None
         if leader is None:
             return
         away, goes, *surplus = random.sample(
@@ -139,9 +139,9 @@ class VoterFaults:
     def _may_empty_a_disk(self) -> bool:
         nodes = self._cluster.nodes.values()
         # The voter list is read from running nodes, so it is reliable only while there is a leader.
-        return self._fewest >= 3 and self._leader() is not None and not any(node.is_out for node in nodes)
+        return self._voters_min >= 3 and self._leader() is not None and not any(node.is_out for node in nodes)
 
-    def _calm_leader(self) -> str | None:
+    def _stable_leader(self) -> str | None:
         """Clear all faults and return the leader, or None if there is none or the voters are not intact and stable."""
         cluster, voters = self._cluster, self._voters()
         if not self._is_idle() or any(cluster.nodes[name].is_out for name in voters):

@@ -74,9 +74,9 @@ def test_backoff_grows_for_each_of_thousands_of_hosts() -> None:
     subject = limiter(clock)
     gates = [subject.gate((f"r{number}", 0), number, f"api-{number}.example.com", None) for number in range(3_000)]
 
-    for least_s in (2, 4, 8):
+    for min_s in (2, 4, 8):
         waits_s = [gate.start_cooldown(None, "429") for gate in gates if gate is not None]
-        assert min(waits_s) > least_s - 0.5
+        assert min(waits_s) > min_s - 0.5
         clock.time += max(waits_s) + 0.5
 
     clock.time += 1000

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from pydrm.agent.budgets import reconnect_spread as losses
-from pydrm.agent.budgets.outages import WORKS_S, HostHealth
+from pydrm.agent.budgets.outages import RECOVERY_CONFIRM_S, HostHealth
 from pydrm.agent.handles.hold import Hold
 from pydrm.core.state.records.assignments import Assignment, Condition, Holder, Phase
 from pydrm.core.state.records.definitions import Definition, Record
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.pure
 
 API = "api.example.com"
 
-LOOK_S = 0.1
+CHECK_INTERVAL_S = 0.1
 
 
 class ThirdParty:
@@ -90,7 +90,7 @@ def test_all_resources_reopen_with_the_first_if_the_host_is_known_healthy() -> N
 
         third_party.is_away = False
         await until(lambda: any(agents.is_open(id) for id in numbered(10) if agents.assignment(id).holder))
-        await asyncio.sleep(WORKS_S / 2)
+        await asyncio.sleep(RECOVERY_CONFIRM_S / 2)
 
         assert agents.is_open(*numbered(10))
         leading.cancel()
@@ -178,7 +178,7 @@ class SlowToRead(dict[Any, Assignment]):
 
     now_s = 0.0
     looks = 0
-    look_s = LOOK_S
+    look_s = CHECK_INTERVAL_S
 
     def now(self) -> float:
         return self.now_s
@@ -214,7 +214,7 @@ def test_thousands_of_simultaneous_rate_limits_do_not_starve_the_loop() -> None:
         for host in hosts[:100]:
             subject.work(host, rejected=host)
         assignments.now_s += 0.1
-    assert assignments.looks * LOOK_S <= 0.12 * assignments.now_s
+    assert assignments.looks * CHECK_INTERVAL_S <= 0.12 * assignments.now_s
 
 
 def test_cheap_checks_are_not_deferred() -> None:

@@ -9,7 +9,7 @@ from aiohttp import web
 
 from pydrm import Hold, HttpPoll, Resource, ResourceManager, Temporary, Webhook
 from pydrm.agent.budgets.limiter import Gate, Limiter, has_own_credentials
-from pydrm.agent.budgets.widening import SCOPES, WIDE_S
+from pydrm.agent.budgets.widening import ESCALATED_COOLDOWN_S, SCOPES
 from tests.agent.agent_cluster import Actor, AgentCluster, run_scenario
 from tests.agent.budgets.test_limiter import API, Clock, limiter
 from tests.handlers.http_server import site
@@ -40,7 +40,7 @@ def test_accounts_behind_one_limit_run_into_it_slowly() -> None:
     for _ in range(4):
         while not waiting[-1].in_cooldown:
             waiting.pop().start_cooldown(HOUR_S, "429")
-        clock.time += WIDE_S
+        clock.time += ESCALATED_COOLDOWN_S
 
     assert 100 - len(waiting) == 4 * SCOPES
 
@@ -86,7 +86,7 @@ def test_three_limited_accounts_delay_the_others_briefly() -> None:
     for gate in limited:
         gate.start_cooldown(60.0, "429")
     assert healthy.in_cooldown
-    clock.time += WIDE_S
+    clock.time += ESCALATED_COOLDOWN_S
     assert not healthy.in_cooldown
 
 
@@ -202,10 +202,10 @@ def test_rate_limits_of_several_resources_with_a_hook_delay_new_ones(group: str)
         agents.add("ann", "bob", "eve", group=group, on_connect="log_in")
         await asyncio.sleep(1)
         agents.add("new", group=group, on_connect="log_in")
-        await asyncio.sleep(WIDE_S - 2)
+        await asyncio.sleep(ESCALATED_COOLDOWN_S - 2)
         assert actor.runs["new"] == 0
 
-        await asyncio.sleep(WIDE_S)
+        await asyncio.sleep(ESCALATED_COOLDOWN_S)
         assert agents.is_open("new")
         leading.cancel()
 

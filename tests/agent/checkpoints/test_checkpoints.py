@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from pydrm.agent.checkpoints.checkpoints import GATHERED_MIN
-from pydrm.agent.checkpoints.waiters import RESOLVED_AT_ONCE
+from pydrm.agent.checkpoints.checkpoints import BATCHED_MIN
+from pydrm.agent.checkpoints.waiters import RESOLVE_BATCH
 from pydrm.agent.handles.hold import Hold
 from pydrm.core.codec import decode_checkpoint
 from pydrm.core.commands.handles import SaveCheckpoints
@@ -167,7 +167,7 @@ def test_batch_is_flushed_when_patience_expires_or_it_is_full() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         _, handlers = counting(cluster, "a")
-        ids = [f"r{number}" for number in range(GATHERED_MIN)]
+        ids = [f"r{number}" for number in range(BATCHED_MIN)]
         cluster.add(*ids)
         await until(lambda: cluster.is_open(*ids))
         loop = asyncio.get_running_loop()
@@ -190,23 +190,23 @@ def test_handlers_of_one_batch_resume_a_few_at_a_time() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         _, handlers = counting(cluster, "a")
-        ids = [f"r{number}" for number in range(3 * RESOLVED_AT_ONCE)]
+        ids = [f"r{number}" for number in range(3 * RESOLVE_BATCH)]
         cluster.add(*ids)
         await until(lambda: cluster.is_open(*ids))
-        under_way = most = 0
+        in_progress = most = 0
 
         async def save_and_ask(id: str) -> None:
-            nonlocal under_way, most
+            nonlocal in_progress, most
             await handlers.holds[id].checkpoint(id)
-            under_way += 1
-            most = max(most, under_way)
+            in_progress += 1
+            most = max(most, in_progress)
             await asyncio.sleep(0)
-            under_way -= 1
+            in_progress -= 1
 
         await asyncio.gather(*(save_and_ask(id) for id in ids))
 
         assert len(saves(cluster)) == 1
-        assert most == RESOLVED_AT_ONCE
+        assert most == RESOLVE_BATCH
 
     run_scenario(scenario)
 

@@ -7,7 +7,7 @@ import contextlib
 
 import pytest
 
-from pydrm.agent.checkpoints.waiters import RESOLVED_AT_ONCE
+from pydrm.agent.checkpoints.waiters import RESOLVE_BATCH
 from pydrm.agent.handles.hold import Hold
 from pydrm.core.codec import encode_checkpoint
 from pydrm.core.commands.handles import RaiseWatermark
@@ -114,23 +114,23 @@ def test_waiting_handlers_resume_a_few_at_a_time() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         _, handlers = acting(cluster, "a")
-        ids = numbered(3 * RESOLVED_AT_ONCE)
+        ids = numbered(3 * RESOLVE_BATCH)
         cluster.add(*ids)
         await until(lambda: cluster.is_open(*ids))
-        under_way = most = 0
+        in_progress = most = 0
 
         async def act(id: str) -> None:
-            nonlocal under_way, most
+            nonlocal in_progress, most
             await handlers.holds[id].raise_watermark(500.0)
-            under_way += 1
-            most = max(most, under_way)
+            in_progress += 1
+            most = max(most, in_progress)
             await asyncio.sleep(0)
-            under_way -= 1
+            in_progress -= 1
 
         await asyncio.gather(*(act(id) for id in ids))
 
         assert len(raised(cluster)) == 1
-        assert most == RESOLVED_AT_ONCE
+        assert most == RESOLVE_BATCH
 
     run_scenario(scenario)
 
@@ -278,13 +278,13 @@ def test_handlers_of_a_former_incarnation_get_fenced_and_its_watermark_does_not_
         await handlers.holds["s"].raise_watermark(600.0)
         a.reachable = False
         hold = handlers.holds["r"]
-        under_way = asyncio.create_task(hold.raise_watermark(700.0))
+        in_progress = asyncio.create_task(hold.raise_watermark(700.0))
         await asyncio.sleep(1)
         gathered = asyncio.create_task(hold.raise_watermark(800.0))
         await asyncio.sleep(1)
         a.expire()
         a.join()
-        for task in (under_way, gathered):
+        for task in (in_progress, gathered):
             with pytest.raises(Fenced):
                 await task
         a.reachable = True

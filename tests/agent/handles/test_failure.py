@@ -66,7 +66,7 @@ def test_handle_agrees_with_the_decision_of_a_kind(policy, attempt):
 
     again = decide(FailedAttempt.of(decision.error(attempt)))
 
-    assert (again.step, again.least_s, again.counts) == (decision.step, decision.least_s, decision.counts)
+    assert (again.step, again.min_s, again.counts) == (decision.step, decision.min_s, decision.counts)
 
 
 def caused_by(cause):
@@ -112,6 +112,6 @@ def test_invalid_origin_is_rejected():
 def test_backoff_of_a_poll_doubles_its_interval_and_not_its_phase_shift():
     limited = FailedAttempt("HTTP status 429", status=429, reached=True, retry_after_s=0.0)
 
-    waits = [decide(limited, POLL, interval_s=60, due_in_s=64, failures=count).least_s for count in range(3)]
+    waits = [decide(limited, POLL, interval_s=60, due_in_s=64, failures=count).min_s for count in range(3)]
 
     assert waits == [64, 120, 240]

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.leader.quarantines import QuarantineWatch
 from pydrm.agent.reports.handle_status import STABLE_S
-from pydrm.agent.reports.stability import REMEMBERED_S
+from pydrm.agent.reports.stability import RETENTION_S
 from pydrm.core.commands.handles import GiveUp
 from pydrm.core.commands.resources import EndQuarantine
 from pydrm.core.state.changes import Defined, Undefined
@@ -117,7 +117,7 @@ def test_the_failure_of_a_living_node_is_remembered_for_ten_minutes() -> None:
         await until(lambda: cluster.is_open("r", by="b"))
         reports = len(cluster.reports())
 
-        await asyncio.sleep(REMEMBERED_S - 1)
+        await asyncio.sleep(RETENTION_S - 1)
         assert cluster.assignment("r").failed
 
         await until(lambda: not cluster.assignment("r").failed)

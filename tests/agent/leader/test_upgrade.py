@@ -36,7 +36,7 @@ class Upgrade:
         for name in names:
             self.stop(name)
             nodes = self.cluster.state.nodes
-            if name in nodes and nodes[name].lives:
+            if name in nodes and nodes[name].is_alive:
                 self.cluster.expire(name)
             number = self.cluster.state.next_incarnation
             again = join(name, nonce=f"boot-{number}", replaces=self.cluster.incarnation(name))

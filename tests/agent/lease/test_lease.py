@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from pydrm.agent.leader.leases import LeaseWatch
 from pydrm.agent.lease import lease as lease_rule
-from pydrm.agent.lease.lease import Lease, LeaseKeeper, Step, margin_s
+from pydrm.agent.lease.lease import Lease, LeaseRenewer, Step, margin_s
 from pydrm.core.codec import encode_request
 from pydrm.core.commands.nodes import Expire, Join, Renew, Resign
 from pydrm.core.commands.request import Command, Request
@@ -39,7 +39,7 @@ class Holder:
         self.cluster = built or cluster()
         self.lease = Lease()
         numbers = count(1)
-        self.keeper = LeaseKeeper(self.lease, name, address=f"{name}:7000", new_nonce=lambda: f"nonce-{next(numbers)}")
+        self.keeper = LeaseRenewer(self.lease, name, address=f"{name}:7000", new_nonce=lambda: f"nonce-{next(numbers)}")
 
     def due(self, now: float, *, up_to_date_at: float | None = None, app_responds: bool = True) -> Command | None:
         heard = now if up_to_date_at is None else up_to_date_at
@@ -50,7 +50,7 @@ class Holder:
         return steps(self.keeper, command, self.cluster.apply(command), now)
 
 
-def steps(keeper: LeaseKeeper, command: Command, outcome: Outcome, now: float) -> list[Step]:
+def steps(keeper: LeaseRenewer, command: Command, outcome: Outcome, now: float) -> list[Step]:
     """Pass one command and its changes to the keeper, in the order in which `Supervisor` does."""
     told = []
     if isinstance(command, Join):
@@ -331,9 +331,9 @@ def test_a_renewal_that_was_made_after_the_fence_restores_the_lease():
 def test_expired_incarnation_never_recovers():
     """Its renewals in flight have no effect. The node joins as a new incarnation."""
     holder = joined()
-    under_way = renewal(holder, 100.4)
+    in_progress = renewal(holder, 100.4)
 
-    told = holder.apply(Expire("a", 1, 0), 103.0), holder.apply(under_way, 103.1)
+    told = holder.apply(Expire("a", 1, 0), 103.0), holder.apply(in_progress, 103.1)
 
     assert told == ([Step.ENDED], [])
     assert (holder.lease.incarnation, holder.lease.deadline) == (0, float("-inf"))
@@ -519,7 +519,7 @@ class Run:
         self._log = State()
         self._slowness = self.rng.choice((0.001, 0.01, 0.3))
         self.lease = Lease()
-        self.keeper = LeaseKeeper(self.lease, "a", address="", new_nonce=lambda: f"{next(self._numbers)}")
+        self.keeper = LeaseRenewer(self.lease, "a", address="", new_nonce=lambda: f"{next(self._numbers)}")
         self.holder = Replica(self, self._holder_applied)
         self._watches = [LeaseWatch(), LeaseWatch()]
         self._voters = [Replica(self, lambda command, outcome, n=n: self._voter_applied(n, outcome)) for n in (0, 1)]
@@ -627,15 +627,15 @@ def test_random_runs_detect_a_margin_smaller_than_the_clock_drift(monkeypatch: p
 
 def test_random_runs_detect_a_lease_counted_from_apply_time(monkeypatch: pytest.MonkeyPatch):
     """Negative control: a renewal that the holder applies late would extend its lease beyond the voters' deadline."""
-    applied_renew = LeaseKeeper.applied_renew
+    applied_renew = LeaseRenewer.applied_renew
 
-    def counts_from_the_apply(keeper: LeaseKeeper, command: Renew, answer: Done | Rejected, now: float) -> Step:
+    def counts_from_the_apply(keeper: LeaseRenewer, command: Renew, answer: Done | Rejected, now: float) -> Step:
         step = applied_renew(keeper, command, answer, now)
         if step is Step.RENEWED:
             keeper._lease.deadline = clock() + TTL_S - margin_s(TTL_S)
         return step
 
-    monkeypatch.setattr(LeaseKeeper, "applied_renew", counts_from_the_apply)
+    monkeypatch.setattr(LeaseRenewer, "applied_renew", counts_from_the_apply)
     overlaps = []
     for seed in range(20):
         run = Run(seed)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from pydrm.agent.pacing.handoffs import EASY_PER_S, QUEUED, Handoffs, Window, is_over, part_of
+from pydrm.agent.pacing.handoffs import QUEUED, SUSTAINABLE_PER_S, Handoffs, Window, is_over, part_of
 from pydrm.core.commands.nodes import Drain
 from pydrm.core.state.records.assignments import Assignment, Condition, Holder, Phase
 from tests.core.build import cluster, join, numbered
@@ -31,14 +31,14 @@ def held_by_receiver(condition: Condition) -> Assignment:
 )
 def test_handoff_ends_after_the_receivers_first_attempt(assignment: Assignment | None, over: bool) -> None:
     """Also when it failed: the other resources need not wait for it."""
-    assert is_over(assignment, OLD, takers=True) is over
+    assert is_over(assignment, OLD, recipients=True) is over
 
 
 def test_handoff_of_a_waiting_resource_ends_only_if_no_node_is_eligible() -> None:
     waiting = Assignment("r1", 0, Phase.WAITING, ticket=8)
 
-    assert not is_over(waiting, OLD, takers=True)
-    assert is_over(waiting, OLD, takers=False)
+    assert not is_over(waiting, OLD, recipients=True)
+    assert is_over(waiting, OLD, recipients=False)
 
 
 def test_the_window_is_full_until_receivers_have_opened() -> None:
@@ -124,7 +124,7 @@ def after(window: Window, *, seconds: float, rounds: int = 40, per_s: float = fl
 def test_window_grows_while_handoff_latency_is_stable():
     """A third party that is slow to connect must not make a stop take hours."""
     stopping = Window(16, 256)
-    stopping.pace_per_s = 1
+    stopping.target_per_s = 1
 
     assert after(stopping, seconds=0.5) == 256
     assert after(Window(16, 256), seconds=0.5, rounds=80) == 256
@@ -139,7 +139,7 @@ def test_window_stays_small_if_growth_only_adds_queueing():
 
 def test_window_is_sized_for_the_required_pace():
     window = Window(16, 256)
-    window.pace_per_s = 400
+    window.target_per_s = 400
 
     assert after(window, seconds=0.25, per_s=400) >= 0.25 * 400
 
@@ -159,7 +159,7 @@ def test_slow_third_party_gets_a_large_window_within_a_few_rounds():
     window.expect(2.0, receivers=1)
 
     assert window.size == 96
-    assert after(window, seconds=2.0, rounds=5) >= 2.0 * EASY_PER_S
+    assert after(window, seconds=2.0, rounds=5) >= 2.0 * SUSTAINABLE_PER_S
 
 
 def test_lagging_event_loop_is_not_mistaken_for_a_slow_third_party():

@@ -9,7 +9,7 @@ from itertools import count
 
 import pytest
 
-from pydrm.agent.pacing.opens import OWN_QUEUE, REMEMBERED, Opens
+from pydrm.agent.pacing.opens import IDLE_LIMITS_MAX, OWN_QUEUE, Opens
 
 LEAST = 64
 TIMEOUT_S = 10.0
@@ -154,10 +154,10 @@ def test_third_parties_take_turns():
 
 def test_departed_third_parties_are_forgotten():
     nodes = Nodes()
-    for number in range(2 * REMEMBERED):
+    for number in range(2 * IDLE_LIMITS_MAX):
         nodes.queue(Server(0.0), OWN_QUEUE, f"host{number}")
         nodes.run()
 
     (opens,) = nodes.all
-    assert len(opens._own) <= REMEMBERED + 2
+    assert len(opens._own) <= IDLE_LIMITS_MAX + 2
     assert not (opens._queue_of or opens._few or opens._third_party_of or opens._started)

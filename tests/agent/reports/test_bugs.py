@@ -161,7 +161,7 @@ def test_other_bugs_are_logged_at_once_and_repeats_after_the_interval(
     errors = [KeyError(), KeyError(), KeyError(), FileNotFoundError(), KeyError()]
 
     def fail(credential: str) -> None:
-        monkeypatch.setattr(bugs, "LOG_AGAIN_S", 0 if len(errors) == 1 else 600)
+        monkeypatch.setattr(bugs, "LOG_INTERVAL_S", 0 if len(errors) == 1 else 600)
         raise errors.pop(0) if errors else Temporary()
 
     run_failing("handler", fail, count=5, failures=5)

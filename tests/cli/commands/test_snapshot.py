@@ -13,7 +13,7 @@ from pydrm.core.sections import Section
 from pydrm.core.snapshot import take
 from pydrm.core.state.state import State
 from pydrm.engine.disk.local_disk import LocalDisk
-from pydrm.engine.disk.snapshots import Heading, Snapshots, encoded
+from pydrm.engine.disk.snapshots import SnapshotHeader, Snapshots, encoded
 from tests.core.build import Cluster, add, cluster
 
 
@@ -21,7 +21,7 @@ def write(directory: Path, state: State, index: int, *, digest: str = "") -> Pat
     snapshots = Snapshots(directory, LocalDisk())
     picture = take(state)
     file = snapshots.create(index, 2)
-    for piece in encoded(Heading("orders-1", index, 2, digest or f"{state.digest:032x}", picture.head), picture):
+    for piece in encoded(SnapshotHeader("orders-1", index, 2, digest or f"{state.digest:032x}", picture.head), picture):
         file.write(piece)
     file.commit()
     return snapshots.add(index, 2).path

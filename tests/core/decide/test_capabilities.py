@@ -17,7 +17,7 @@ from pydrm.core.decide.placement.placement import unfinished
 from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.core.sections import Section
 from pydrm.core.snapshot import take
-from pydrm.core.state.indexes.assignments import AntiAffinity, Lot
+from pydrm.core.state.indexes.assignments import AntiAffinity, ResourceClass
 from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.records.resource import Resource
 from pydrm.core.state.responses import Done, Reason
@@ -170,9 +170,9 @@ def test_reasons_list_the_capabilities_of_each_node():
 
     candidates = Candidates(built.state)
 
-    assert candidates.why_not(built.assignment("r"), "a") == "it has region=us"
-    assert candidates.why_not(built.assignment("r"), "b") == "it has no label region"
-    assert candidates.why_not(built.assignment("r"), "c") == "it has yet to say which labels it has"
+    assert candidates.move_blocker(built.assignment("r"), "a") == "it has region=us"
+    assert candidates.move_blocker(built.assignment("r"), "b") == "it has no label region"
+    assert candidates.move_blocker(built.assignment("r"), "c") == "it has yet to say which labels it has"
 
 
 def test_unplaceable_resource_does_not_block_others():
@@ -444,16 +444,16 @@ def test_resources_stuck_on_a_drained_node_are_scanned_once_per_command():
     assert lots.times_read == 1
 
 
-class Watched(dict[Lot, Any]):
+class Watched(dict[ResourceClass, Any]):
     """Counts full iterations."""
 
     times_read = 0
 
-    def items(self) -> ItemsView[Lot, Any]:
+    def items(self) -> ItemsView[ResourceClass, Any]:
         self.times_read += 1
         return super().items()
 
-    def __iter__(self) -> Iterator[Lot]:
+    def __iter__(self) -> Iterator[ResourceClass]:
         self.times_read += 1
         return super().__iter__()
 

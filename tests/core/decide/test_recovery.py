@@ -237,8 +237,8 @@ def test_no_command_assigns_resources_during_recovery(seed: int):
         machine.apply(Expire(node.name, node.incarnation, node.count))
     machine.apply(replace(join("z"), protocol=state.settings.protocol, role=Role.WORKER))
     machine.apply(EndRecovery(AGAIN))
-    able = Describe("z", machine.incarnation("z"), ("poll", "websocket", "source.http"), ("books", "trades"))
-    machine.apply(replace(able, labels={"region": "eu"}))
+    eligible = Describe("z", machine.incarnation("z"), ("poll", "websocket", "source.http"), ("books", "trades"))
+    machine.apply(replace(eligible, labels={"region": "eu"}))
     machine.settle()
     held = {record.definition.id for record in state.records.values() if record.suspension is None}
     assert {name for (name, _), assignment in state.assignments.items() if assignment.phase is Phase.HELD} == held

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from pydrm.core.commands.request import Command, RequestId
 from pydrm.core.commands.settings import AddVoter, ChangeSettings, ConfirmLog, Form, RaiseProtocol, RemoveVoter
-from pydrm.core.decide.protocol import PROTOCOL, raisable
+from pydrm.core.decide.protocol import PROTOCOL, upgrade_target
 from pydrm.core.decide.settings import decide_change_settings
 from pydrm.core.machine import Outcome
 from pydrm.core.state.changes import SettingsChanged, VotersChanged
@@ -332,9 +332,9 @@ def test_protocol_can_be_raised_when_all_voters_and_live_nodes_support_it():
     """Up to the one that this version knows, even if other nodes are newer."""
     machine = all_joined(2, c=3)
 
-    assert raisable(machine.state) == 2
+    assert upgrade_target(machine.state) == 2
     machine.apply(RaiseProtocol(2))
-    assert raisable(machine.state) is None
+    assert upgrade_target(machine.state) is None
 
 
 @pytest.mark.usefixtures("_two")
@@ -343,9 +343,9 @@ def test_the_protocol_cannot_be_raised_while_a_voter_is_behind_or_never_joined()
     behind = all_joined(2, f=1)
     behind.expire("f")
 
-    assert raisable(behind.state) is None
-    assert raisable(joined(**dict.fromkeys("abcde", 2)).state) is None
-    assert raisable(State()) is None
+    assert upgrade_target(behind.state) is None
+    assert upgrade_target(joined(**dict.fromkeys("abcde", 2)).state) is None
+    assert upgrade_target(State()) is None
 
 
 @pytest.mark.usefixtures("_two")
@@ -354,14 +354,14 @@ def test_outdated_worker_blocks_the_raise_while_alive():
     machine = all_joined(2)
     machine.apply(replace(join("w1"), role=Role.WORKER))
 
-    assert raisable(machine.state) is None
+    assert upgrade_target(machine.state) is None
     machine.expire("w1")
-    assert raisable(machine.state) == 2
+    assert upgrade_target(machine.state) == 2
 
 
 def test_protocol_is_never_raised_beyond_own_support():
     """Even if all other nodes are newer."""
-    assert raisable(all_joined(PROTOCOL + 1).state) == PROTOCOL
+    assert upgrade_target(all_joined(PROTOCOL + 1).state) == PROTOCOL
 
 
 def test_settings_survive_a_snapshot():

@@ -33,7 +33,7 @@ def pass_time(built: TimedCluster, steps: int, off_ms: Mapping[str, int] = {}) -
     for _ in range(steps):
         built.wall_ms += STEP_MS
         for name, node in built.state.nodes.items():
-            if node.lives:
+            if node.is_alive:
                 wall_ms = built.wall_ms + off_ms.get(name, 0)
                 built.apply(Renew(name, node.incarnation, node.count + 1, LEASE_TTL_MS, wall_ms))
 

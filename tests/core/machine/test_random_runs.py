@@ -104,7 +104,7 @@ class RandomRuns(RuleBasedStateMachine):
         number = self.world.state.next_incarnation
         directory = f"disk-{node}-{number}"
         former = self.world.state.nodes.get(node)
-        running = former is not None and former.lives
+        running = former is not None and former.is_alive
 
         outcome = self.world.start(node, directory, nonce=f"{node}-{number}")
 
@@ -120,11 +120,11 @@ class RandomRuns(RuleBasedStateMachine):
     def a_process_renews(self, data: st.DataObject, now: bool) -> None:
         self.send(self.world.renew(self.some_process(data)), now=now)
 
-    @precondition(lambda self: any(node.lives for node in self.world.state.nodes.values()))
+    @precondition(lambda self: any(node.is_alive for node in self.world.state.nodes.values()))
     @rule(data=st.data(), now=st.booleans())
     def a_voter_finds_a_lease_over(self, data: st.DataObject, now: bool) -> None:
-        living = [node.name for node in self.world.state.nodes.values() if node.lives]
-        self.send(self.world.expire(data.draw(st.sampled_from(living))), now=now)
+        alive_nodes = [node.name for node in self.world.state.nodes.values() if node.is_alive]
+        self.send(self.world.expire(data.draw(st.sampled_from(alive_nodes))), now=now)
 
     @someone_runs
     @rule(data=st.data(), now=st.booleans())
@@ -260,7 +260,7 @@ class RandomRuns(RuleBasedStateMachine):
     def a_stranger_says_something(self, data: st.DataObject, node: str, incarnation: int, number: int, id: str) -> None:
         """A command that no live node sent must not end a lease or take a resource."""
         state = self.world.state
-        living = state.is_current((node, incarnation))
+        alive_nodes = state.is_current((node, incarnation))
         assignment = state.assignments.get((id, 0))
         true = assignment is not None and any(
             (claim.node, claim.incarnation, claim.token) == (node, incarnation, number)
@@ -272,7 +272,7 @@ class RandomRuns(RuleBasedStateMachine):
         ]
         if not true:
             strange.append(Release(node, incarnation, (HandleRef(id, 0, number),)))
-        if not living:
+        if not alive_nodes:
             strange += [Renew(node, incarnation, number, LEASE_TTL_MS), Drain(node, incarnation)]
         command = data.draw(st.sampled_from(strange), label="command")
         before = {key: assignment.holders() for key, assignment in state.assignments.items()}

@@ -21,21 +21,21 @@ from tests.core.timed_cluster import timed_cluster
 def test_key_is_tested_when_noted_and_when_the_basis_changes():
     tested: list[int] = []
 
-    def is_even(key: int) -> bool:
+    def is_balanced(key: int) -> bool:
         tested.append(key)
         return key % 2 == 0
 
     sieve: CachedFilter[int] = CachedFilter()
-    assert sorted(sieve.passing([1, 2, 4], is_even, "a")) == [2, 4]
-    assert sorted(sieve.passing([1, 2, 4], is_even, "a")) == [2, 4]
+    assert sorted(sieve.passing([1, 2, 4], is_balanced, "a")) == [2, 4]
+    assert sorted(sieve.passing([1, 2, 4], is_balanced, "a")) == [2, 4]
     assert tested == [1, 2, 4]
 
     sieve.record(6)
     sieve.drop(2)
 
-    assert sorted(sieve.passing([1, 4, 6], is_even, "a")) == [4, 6]
+    assert sorted(sieve.passing([1, 4, 6], is_balanced, "a")) == [4, 6]
     assert tested == [1, 2, 4, 6]
-    assert sorted(sieve.passing([1, 4, 6], is_even, "b")) == [4, 6]
+    assert sorted(sieve.passing([1, 4, 6], is_balanced, "b")) == [4, 6]
     assert tested == [1, 2, 4, 6, 1, 4, 6]
 
 
@@ -101,7 +101,7 @@ def test_cached_and_uncached_replicas_agree():
         # From here on, because few random logs reach protocol 2.
         log.state, twin = timed_cluster().state, timed_cluster().state
         index = twin.index
-        index.placeable, index.misplaced, index.companions._crowded = LooksAtAll(), LooksAtAll(), LooksAtAll()
+        index.placeable, index.misplaced, index.anti_affinity_peers._crowded = LooksAtAll(), LooksAtAll(), LooksAtAll()
         for request, outcome in log.go_on(1000):
             assert apply(twin, request) == outcome, f"seed {seed}"
             assert twin.digest == log.state.digest, f"seed {seed}"

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from pydrm.core.state.records.settings import Voter
-from pydrm.engine.discovery.pods import Found, Pod, Port, Role, StartAfresh, Wait, decide, expected, replica_workloads
+from pydrm.engine.discovery.pods import DiscardState, Found, Pod, Port, Role, Wait, decide, expected, replica_workloads
 from pydrm.engine.discovery.probe_results import ProbeResults
 from pydrm.engine.links.frames import ReplicaStatus
 
@@ -32,7 +32,7 @@ def member(number: int, *, voters: Collection[int] = (1, 8, 9), **fields: Any) -
     return new(number, **{"cluster_id": "old", "voters": listed, "revision": 1, **fields})
 
 
-def step(pods: list[Pod], *replicas: ReplicaStatus, refusing: Collection[str] = ()) -> Wait | StartAfresh | Found:
+def step(pods: list[Pod], *replicas: ReplicaStatus, refusing: Collection[str] = ()) -> Wait | DiscardState | Found:
     """Return the decision of replica 1."""
     pods = expected([replace(one, port=Port.REFUSED) if one.address(at(1)) in refusing else one for one in pods], at(1))
     listed, found = tuple(one.address(at(1)) for one in pods), {one.address: one for one in replicas}
@@ -109,7 +109,7 @@ def test_no_recovery_while_the_cluster_may_heal_or_change(other: ReplicaStatus, 
 
 
 def test_members_of_a_cluster_without_any_state_start_afresh():
-    assert step([pod(1), pod(2)], member(1, revision=0), new(2)) == StartAfresh()
+    assert step([pod(1), pod(2)], member(1, revision=0), new(2)) == DiscardState()
     assert "r2, which belongs" in why(step([pod(1), pod(2)], new(1), member(2, revision=0)))
 
 
@@ -124,12 +124,12 @@ def test_address_has_the_port_and_family_of_this_replica():
 @pytest.mark.parametrize(
     ("other", "blocks"),
     [
-        (pod(2, role=Role.BYSTANDER), False),
-        (pod(2, role=Role.LOOKALIKE), False),
-        (pod(2, role=Role.DOUBTFUL), True),
-        (pod(2, role=Role.DOUBTFUL, port=Port.REFUSED), False),
-        (pod(2, role=Role.DOUBTFUL, port=Port.CLOSED), False),
-        (pod(2, role=Role.DOUBTFUL, port=Port.REFUSED, is_running=False, may_hide_state=True), True),
+        (pod(2, role=Role.UNRELATED), False),
+        (pod(2, role=Role.SIMILAR), False),
+        (pod(2, role=Role.UNCERTAIN), True),
+        (pod(2, role=Role.UNCERTAIN, port=Port.REFUSED), False),
+        (pod(2, role=Role.UNCERTAIN, port=Port.CLOSED), False),
+        (pod(2, role=Role.UNCERTAIN, port=Port.REFUSED, is_running=False, may_hide_state=True), True),
         (pod(2, port=Port.REFUSED), True),
         (pod(2, port=Port.CLOSED, has_started=False, is_running=False), True),
     ],
@@ -152,25 +152,25 @@ def workloads(pods: list[Pod], *replicas: ReplicaStatus) -> set[str]:
 
 
 def test_workload_counts_once_a_pod_has_responded():
-    pods = [pod(1), pod(2, role=Role.BYSTANDER), pod(3, role=Role.LOOKALIKE), pod(4, role=Role.LOOKALIKE)]
+    pods = [pod(1), pod(2, role=Role.UNRELATED), pod(3, role=Role.SIMILAR), pod(4, role=Role.SIMILAR)]
 
     assert workloads(pods, new(1), new(2), member(3)) == {"w2", "w3"}
 
 
 def test_workload_counts_if_a_member_knows_one_of_its_pods():
-    pods = [pod(1), pod(2, role=Role.LOOKALIKE), pod(22, role=Role.LOOKALIKE)]
+    pods = [pod(1), pod(2, role=Role.SIMILAR), pod(22, role=Role.SIMILAR)]
 
     assert workloads(pods, member(1, nodes=(("p2-0123abcd", at(9)),))) == {"w2"}
 
 
 def test_member_does_not_count_the_workload_of_an_unrelated_cluster():
-    pods = [pod(1), pod(2, role=Role.LOOKALIKE)]
+    pods = [pod(1), pod(2, role=Role.SIMILAR)]
 
     assert workloads(pods, member(1), member(2, cluster_id="other")) == set()
     assert workloads(pods, member(1), member(2, cluster_id="newer", replaces=("old",))) == {"w2"}
 
 
 def test_worker_whose_address_has_passed_to_a_replica_does_not_count():
-    pods = [pod(1), pod(2, role=Role.DOUBTFUL), pod(3)]
+    pods = [pod(1), pod(2, role=Role.UNCERTAIN), pod(3)]
 
     assert workloads(pods, new(1), replace(new(2), node="p3-0123abcd")) == set()

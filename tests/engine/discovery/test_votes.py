@@ -15,8 +15,8 @@ from pydrm.engine.discovery.votes import (
     Promote,
     Release,
     Transfer,
-    crowded_place,
     next_step,
+    overloaded_failure_domain,
 )
 
 
@@ -134,8 +134,8 @@ def test_a_vote_moves_to_a_less_crowded_place(kind: str):
     near, far = Peer("near", **{kind: "y"}), Peer("far", **{kind: "z"})
 
     assert steps(a, b, c, near, far) == ["+far", "-b"]
-    assert crowded_place([a, b, c, near, far]).startswith("the voters a, b share")
-    assert (steps(a, b, c, near), crowded_place([a, b, c, near])) == ([], "")
+    assert overloaded_failure_domain([a, b, c, near, far]).startswith("the voters a, b share")
+    assert (steps(a, b, c, near), overloaded_failure_domain([a, b, c, near])) == ([], "")
     assert steps(a, b, replace(c, **SILENT), far) == []
 
 

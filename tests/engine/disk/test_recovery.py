@@ -21,8 +21,8 @@ from pydrm.engine import Engine, EngineConfig, Membership, Port, RaftStatus, Sys
 from pydrm.engine.disk.data_directory import DataDirectory, Identity, read_identity
 from pydrm.engine.disk.disk import NewFile
 from pydrm.engine.disk.recovery import Recovered, recover
-from pydrm.engine.disk.restore import Readout
-from pydrm.engine.disk.snapshots import Heading, Snapshots, encoded, snapshots_in
+from pydrm.engine.disk.restore import SnapshotReader
+from pydrm.engine.disk.snapshots import SnapshotHeader, Snapshots, encoded, snapshots_in
 from pydrm.errors import ConfigurationError, DiskFailed
 from tests.engine.loops import on_a_loop
 from tests.engine.memory_disk import MemoryDisk
@@ -113,11 +113,11 @@ def identity(disk: MemoryDisk) -> Identity:
     return found
 
 
-def newest(disk: MemoryDisk) -> tuple[Heading, State]:
-    readout = Readout(disk, snapshots_in(DATA, disk)[-1])
-    for _ in readout.steps():
+def newest(disk: MemoryDisk) -> tuple[SnapshotHeader, State]:
+    snapshot_reader = SnapshotReader(disk, snapshots_in(DATA, disk)[-1])
+    for _ in snapshot_reader.steps():
         pass
-    return readout.heading, readout.state
+    return snapshot_reader.heading, snapshot_reader.state
 
 
 async def start(disk: MemoryDisk) -> State:
@@ -330,7 +330,7 @@ def test_a_snapshot_of_another_cluster_is_refused():
     assert state.settings is not None
     state.settings = replace(state.settings, recovering=False)
     picture = take(state)
-    copied = Heading("orders-other", 6, 2, f"{state.digest:032x}", picture.head)
+    copied = SnapshotHeader("orders-other", 6, 2, f"{state.digest:032x}", picture.head)
     other = voter()
     other.files[DATA / "snapshot-00000000000000000006-2"] = b"".join(encoded(copied, picture))
 

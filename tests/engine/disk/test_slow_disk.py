@@ -17,10 +17,10 @@ def test_voter_with_only_fast_recent_acks_has_a_fast_disk():
     answer(echoes, "c", took_s=0.2)
     answer(echoes, "d", took_s=0.01, times=4)  # too few to tell
 
-    assert echoes.quicker_than(0.05) == ["b"]
+    assert echoes.faster_than(0.05) == ["b"]
 
     answer(echoes, "b", took_s=0.2, times=1)
-    assert echoes.quicker_than(0.05) == []
+    assert echoes.faster_than(0.05) == []
 
 
 def test_ack_latency_is_measured_from_the_first_entry_in_flight():
@@ -32,8 +32,8 @@ def test_ack_latency_is_measured_from_the_first_entry_in_flight():
     echoes.acknowledged("b", 6, now=100.6)  # an older one
     echoes.acknowledged("b", 8, now=101.0)
 
-    assert echoes.quicker_than(0.9) == []
-    assert echoes.quicker_than(1.1) == ["b"]
+    assert echoes.faster_than(0.9) == []
+    assert echoes.faster_than(1.1) == ["b"]
 
 
 def test_link_loss_resets_the_fast_disk_status():
@@ -44,7 +44,7 @@ def test_link_loss_resets_the_fast_disk_status():
 
     echoes.forget("b")
     echoes.acknowledged("b", 9, now=200.0)  # what the link has lost does not count
-    assert echoes.quicker_than(0.05) == []
+    assert echoes.faster_than(0.05) == []
 
     answer(echoes, "b", took_s=0.01)
-    assert echoes.quicker_than(0.05) == ["b"]
+    assert echoes.faster_than(0.05) == ["b"]

@@ -13,7 +13,7 @@ from pydrm.core.snapshot import take
 from pydrm.core.state.state import State
 from pydrm.engine.disk.disk import MemoryFiles
 from pydrm.engine.disk.restore import restored
-from pydrm.engine.disk.snapshots import Heading, SnapshotDamaged, Snapshots, blocks, encoded
+from pydrm.engine.disk.snapshots import SnapshotDamaged, SnapshotHeader, Snapshots, blocks, encoded
 from pydrm.errors import ConfigurationError
 from tests.core.build import cluster, numbered
 from tests.engine.memory_disk import MemoryDisk
@@ -27,7 +27,7 @@ def some_state(count: int = 10) -> State:
 
 def written(snapshots: Snapshots, state: State, index: int = 7, term: int = 2) -> None:
     picture = take(state)
-    heading = Heading("orders-1", index, term, f"{state.digest:032x}", picture.head)
+    heading = SnapshotHeader("orders-1", index, term, f"{state.digest:032x}", picture.head)
     file = snapshots.create(index, term)
     for piece in encoded(heading, picture):
         file.write(piece)
@@ -35,7 +35,7 @@ def written(snapshots: Snapshots, state: State, index: int = 7, term: int = 2) -
     snapshots.add(index, term)
 
 
-def read(snapshots: Snapshots) -> tuple[Heading, State]:
+def read(snapshots: Snapshots) -> tuple[SnapshotHeader, State]:
     assert snapshots.newest is not None
     return asyncio.run(restored(snapshots, snapshots.newest))
 
@@ -45,7 +45,7 @@ CONTENT_STATE = some_state()
 
 def content() -> bytes:
     picture = take(CONTENT_STATE)
-    heading = Heading("orders-1", 7, 2, f"{CONTENT_STATE.digest:032x}", picture.head)
+    heading = SnapshotHeader("orders-1", 7, 2, f"{CONTENT_STATE.digest:032x}", picture.head)
     return b"".join(encoded(heading, picture))
 
 
@@ -71,7 +71,7 @@ def test_changes_while_a_snapshot_is_written_are_not_in_it():
     machine = cluster("a", "b", "c", resources=numbered(2500))
     digest = machine.state.digest
     picture = take(machine.state)
-    pieces = encoded(Heading("orders-1", 7, 2, "", picture.head), picture)
+    pieces = encoded(SnapshotHeader("orders-1", 7, 2, "", picture.head), picture)
     snapshots = Snapshots(DATA, MemoryDisk())
     file = snapshots.create(7, 2)
 
@@ -181,5 +181,5 @@ def test_blocks_can_be_read_without_a_state():
 
     heading, *rest = blocks(files, DATA / "s")
 
-    assert isinstance(heading, Heading)
+    assert isinstance(heading, SnapshotHeader)
     assert sum(len(block[1]) for block in rest if isinstance(block, tuple)) == sum(heading.head.counts.values())

@@ -250,8 +250,8 @@ def test_a_voter_that_lost_its_data_does_not_join_its_former_cluster():
 
 def test_a_new_node_follows_a_cluster_that_was_formed_without_it():
     """As a worker, or as a voter without a vote as yet."""
-    for newcomer in (worker("w"), hello("d", voters=("a", "b", "c", "d"))):
-        assert formation(newcomer, {"b": formed("b")}) == Formation("orders-1", dict(MEMBERS))
+    for new_resource in (worker("w"), hello("d", voters=("a", "b", "c", "d"))):
+        assert formation(new_resource, {"b": formed("b")}) == Formation("orders-1", dict(MEMBERS))
 
 
 def test_workers_do_not_form_a_cluster():

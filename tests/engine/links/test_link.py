@@ -96,7 +96,7 @@ class Reader:
         if frame == Vote(666):
             raise ValueError("a bad frame")
         if frame == Rejection("hang up"):
-            link.hang_up()
+            link.close_after_flush()
 
     def link_failed(self, link: Link, error: Exception) -> None:
         assert link.open

@@ -8,14 +8,14 @@ import pytest
 from msgspec.structs import replace
 
 from pydrm.core.state.state import State
-from pydrm.engine.membership.divergence import DIGEST_EVERY, Agreement, DigestExchange
+from pydrm.engine.membership.divergence import DIGEST_INTERVAL, DigestComparison, DigestExchange
 
 THREE = ("a", "b", "c")
-INDEX = 4 * DIGEST_EVERY
+INDEX = 4 * DIGEST_INTERVAL
 
 
 def verdicts(said: dict[str, str], voters: tuple[str, ...] = THREE, *, me: str = "a") -> list[str]:
-    agreement = Agreement(me)
+    agreement = DigestComparison(me)
     return [agreement.record(node, INDEX, digest, voters) for node, digest in said.items()]
 
 
@@ -66,15 +66,15 @@ def test_a_digest_may_arrive_before_this_replica_has_applied_that_entry():
 
 
 def test_old_indexes_are_forgotten():
-    agreement = Agreement("a")
+    agreement = DigestComparison("a")
     for number in range(1, 1000):
-        agreement.record("b", number * DIGEST_EVERY, "x", THREE)
+        agreement.record("b", number * DIGEST_INTERVAL, "x", THREE)
 
     assert len(agreement._digests) < 20
 
 
 def test_digest_at_an_unscheduled_index_is_ignored():
-    agreement = Agreement("a")
+    agreement = DigestComparison("a")
 
     assert [agreement.record(node, INDEX + 1, node, THREE) for node in THREE] == ["", "", ""]
 

@@ -98,12 +98,12 @@ def test_link_is_closed_when_another_replica_gets_the_vote_of_its_name():
     node.link("b")
     node.link("g", replica_id="other")
     node.member.form()
-    node.transport.link_anew.assert_not_called()
+    node.transport.relink.assert_not_called()
 
     node.cluster.do(AddVoter("g", "replica-g", "g.example:7000", node.members.revision))
     node.member.follow_voters(node.member.raft)
 
-    node.transport.link_anew.assert_called_once_with("g")
+    node.transport.relink.assert_called_once_with("g")
 
 
 def test_voters_are_announced_once_a_pending_change_is_rejected():

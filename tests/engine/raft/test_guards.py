@@ -10,7 +10,14 @@ import pytest
 
 from pydrm.engine.disk.journal import Entry
 from pydrm.engine.links.frames import Append, NextIndex
-from pydrm.engine.raft.guards import LogDiverged, acceptable, back_to_commit, of_this_term, only_news, proved_only
+from pydrm.engine.raft.guards import (
+    LogDiverged,
+    acceptable,
+    back_to_commit,
+    drop_known_entries,
+    limit_to_verified,
+    of_this_term,
+)
 
 
 def entry(index: int, term: int) -> Entry:
@@ -38,7 +45,7 @@ def test_heartbeat_at_the_log_end_is_unchanged():
     """There are no later entries for the core to truncate."""
     heartbeat = append(3, 2, commit_index=3)
 
-    assert only_news(log(1, 1, 2), heartbeat, 1) == (heartbeat, None)
+    assert drop_known_entries(log(1, 1, 2), heartbeat, 1) == (heartbeat, None)
 
 
 def test_heartbeat_within_the_log_truncates_nothing_and_confirms_only_its_index():
@@ -48,56 +55,56 @@ def test_heartbeat_within_the_log_truncates_nothing_and_confirms_only_its_index(
     """
     heartbeat = append(2, 1, commit_index=5)
 
-    assert only_news(log(1, 1, 2, 2), heartbeat, 1) == (append(4, 2, commit_index=2), 2)
+    assert drop_known_entries(log(1, 1, 2, 2), heartbeat, 1) == (append(4, 2, commit_index=2), 2)
 
 
 def test_new_entries_at_the_log_end_are_unchanged():
     """The usual case."""
     message = append(3, 2, 2, 2, commit_index=4)
 
-    assert only_news(log(1, 1, 2), message, 1) == (message, None)
+    assert drop_known_entries(log(1, 1, 2), message, 1) == (message, None)
 
 
 def test_existing_entries_are_skipped():
     """A duplicate message only confirms the log up to its last entry."""
     message = append(1, 1, 1, 2, commit_index=3)
 
-    assert only_news(log(1, 1, 2), message, 1) == (append(3, 2, commit_index=3), None)
+    assert drop_known_entries(log(1, 1, 2), message, 1) == (append(3, 2, commit_index=3), None)
 
 
 def test_duplicate_does_not_truncate_later_entries():
     """The later entries were acknowledged and may be committed: defect S1 lost them."""
     message = append(1, 1, 1, 2, commit_index=5)
 
-    assert only_news(log(1, 1, 2, 2, 2), message, 5) == (append(5, 2, commit_index=3), 3)
+    assert drop_known_entries(log(1, 1, 2, 2, 2), message, 5) == (append(5, 2, commit_index=3), 3)
 
 
 def test_partial_overlap_keeps_only_the_new_entries():
     """They are appended after the last known entry."""
     message = append(1, 1, 1, 2, 2, 3, commit_index=4)
 
-    assert only_news(log(1, 1, 2), message, 1) == (append(3, 2, 2, 3, commit_index=4), None)
+    assert drop_known_entries(log(1, 1, 2), message, 1) == (append(3, 2, 2, 3, commit_index=4), None)
 
 
 def test_conflict_truncates_from_the_first_differing_entry():
     """Earlier entries stay, although the message has them too."""
     message = append(1, 1, 1, 4, 4, commit_index=2)
 
-    assert only_news(log(1, 1, 2, 2, 2), message, 2) == (append(2, 1, 4, 4, commit_index=2), None)
+    assert drop_known_entries(log(1, 1, 2, 2, 2), message, 2) == (append(2, 1, 4, 4, commit_index=2), None)
 
 
 @pytest.mark.parametrize("message", [append(1, 1, 1, 4), append(3, 1)], ids=["in the entries", "before them"])
 def test_a_conflict_with_a_committed_entry_raises(message: Append):
     """Either this log or the leader's is wrong. The node must stop rather than forget acknowledged entries."""
     with pytest.raises(LogDiverged, match="entry 3 differs from the leader's, and 3 are committed"):
-        only_news(log(1, 1, 2, 2), message, 3)
+        drop_known_entries(log(1, 1, 2, 2), message, 3)
 
 
 def test_conflict_right_after_the_commit_index_is_truncated():
     """Such entries may be replaced."""
     message = append(2, 1, 4)
 
-    assert only_news(log(1, 1, 2, 2), message, 2) == (message, None)
+    assert drop_known_entries(log(1, 1, 2, 2), message, 2) == (message, None)
 
 
 @pytest.mark.parametrize(
@@ -110,7 +117,7 @@ def test_conflict_right_after_the_commit_index_is_truncated():
 )
 def test_mismatched_message_is_passed_to_the_core_unchanged(message: Append):
     """The core replies with a mismatch and changes nothing."""
-    assert only_news(log(1, 1, 2), message, 2) == (message, None)
+    assert drop_known_entries(log(1, 1, 2), message, 2) == (message, None)
 
 
 def test_compacted_log_is_read_by_index():
@@ -118,8 +125,8 @@ def test_compacted_log_is_read_by_index():
     shortened = [entry(11, 1), entry(12, 1), entry(13, 2)]
     message = append(11, 1, 1, 2, 3, commit_index=12)
 
-    assert only_news(shortened, message, 12) == (append(13, 2, 3, commit_index=12), None)
-    assert only_news(shortened, append(11, 1, 1), 11) == (append(13, 2), 12)
+    assert drop_known_entries(shortened, message, 12) == (append(13, 2, 3, commit_index=12), None)
+    assert drop_known_entries(shortened, append(11, 1, 1), 11) == (append(13, 2), 12)
 
 
 def test_every_message_of_the_same_log_leaves_all_of_it_in_place():
@@ -130,7 +137,7 @@ def test_every_message_of_the_same_log_leaves_all_of_it_in_place():
         for previous in range(1, have + 1):
             for last in range(previous, len(terms) + 1):
                 message = append(previous, terms[previous - 1], *terms[previous:last])
-                passed, proved = only_news(mine, message, have)
+                passed, proved = drop_known_entries(mine, message, have)
                 assert mine[: passed.previous_index] == mine
                 assert [*mine, *passed.entries] == log(*terms[: max(have, last)])
                 assert (proved or max(have, last)) == last
@@ -139,7 +146,7 @@ def test_every_message_of_the_same_log_leaves_all_of_it_in_place():
 @pytest.mark.parametrize(("next_index", "proved", "told"), [(6, None, 6), (6, 3, 4), (4, 3, 4), (2, 3, 2)])
 def test_ack_covers_only_the_matched_entries(next_index: int, proved: int | None, told: int):
     """The core acknowledges all of its log; the leader counts that as its own entries."""
-    assert proved_only(answer(next_index), proved) == answer(told)
+    assert limit_to_verified(answer(next_index), proved) == answer(told)
 
 
 # --- S4: one reset is enough -----------------------------------------------------------------------------------------

@@ -360,7 +360,7 @@ def test_a_former_single_voter_does_not_lead_alone_again():
 
 def test_without_the_guard_it_leads_alone(monkeypatch: pytest.MonkeyPatch):
     """Negative control: it elects itself and commits its whole log before applying any of it."""
-    monkeypatch.setattr(Raft, "_may_stand", Raft.votes)
+    monkeypatch.setattr(Raft, "_may_campaign", Raft.votes)
 
     assert leads_unlinked(alone_at_first_and_back_when_the_others_went_on())
 
@@ -542,7 +542,7 @@ def test_node_replaying_old_voter_lists_requests_no_votes():
         a.disk_catches_up()
 
     assert a.voters == list("abc")
-    assert (a.running.term, list(world.under_way["a", "b"])) == (term, [])
+    assert (a.running.term, list(world.in_progress["a", "b"])) == (term, [])
 
 
 def test_leadership_transfer_waits_until_applied_voter_changes_take_effect():
@@ -566,7 +566,7 @@ def test_leadership_transfer_waits_until_applied_voter_changes_take_effect():
     b.disk_catches_up()
 
     asked = [
-        name for name in "acde" if RequestVote in [type(decode_frame(data)) for data in world.under_way["b", name]]
+        name for name in "acde" if RequestVote in [type(decode_frame(data)) for data in world.in_progress["b", name]]
     ]
     assert asked == list("acde")
 
@@ -575,7 +575,7 @@ def test_leadership_transfer_waits_until_applied_voter_changes_take_effect():
 def test_only_the_vote_of_a_listed_replica_counts(voter, impostors, leads):
     world = led_by_a("abcw", voters="abc")
     b = world.members["b"]
-    b.running.set_impostors(impostors)
+    b.running.set_replaced_voters(impostors)
     b.receive("a", TimeoutNow(b.running.term))
     b.tick()
 
@@ -602,7 +602,7 @@ def test_candidate_discards_its_votes_when_the_voters_change(voters, leads):
 def test_acknowledgements_of_another_replica_with_a_voters_name_commit_nothing():
     world = led_by_a()
     world.isolate("b")
-    world.members["a"].running.set_impostors({"c"})
+    world.members["a"].running.set_replaced_voters({"c"})
 
     command = world.submit("a")
     world.calm(0.5)

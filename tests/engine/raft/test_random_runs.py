@@ -55,6 +55,6 @@ def test_random_runs_detect_a_message_sent_before_the_sync():
 
 def test_random_runs_detect_truncation_without_a_conflict(monkeypatch: pytest.MonkeyPatch):
     """Negative control: without guard S1, acknowledged entries are lost."""
-    monkeypatch.setattr(guards, "only_news", lambda log, message, commit_index: (message, None))
+    monkeypatch.setattr(guards, "drop_known_entries", lambda log, message, commit_index: (message, None))
 
     assert some_run_fails()

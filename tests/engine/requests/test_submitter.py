@@ -39,7 +39,7 @@ def test_requests_share_an_entry():
 
 def test_an_entry_is_closed_before_it_would_be_too_long():
     """A single request may fill an entry; it is never split."""
-    large = submitter._ENTRY_BYTES_AIM
+    large = submitter._ENTRY_BYTES_TARGET
     made = Batches()
     made.add([encode_request(asked(1)), encode_request(asked(2, size=large)), encode_request(asked(3))])
 
@@ -48,7 +48,7 @@ def test_an_entry_is_closed_before_it_would_be_too_long():
 
 def test_entries_in_flight_are_bounded():
     """Entries that are not applied yet count, and so do those that this tick has made already."""
-    large = submitter._ENTRY_BYTES_AIM
+    large = submitter._ENTRY_BYTES_TARGET
     made = Batches()
     made.add([encode_request(asked(number, size=large)) for number in range(10)])
 
@@ -78,7 +78,7 @@ def test_batching_delay_is_short():
 
 
 def test_full_entries_and_follower_requests_are_not_delayed():
-    large = asked(1, size=submitter._ENTRY_BYTES_AIM)
+    large = asked(1, size=submitter._ENTRY_BYTES_TARGET)
     leads, follows = Batches(), Batches()
     leads.add([encode_request(large)])
     follows.add([encode_request(asked(1))])

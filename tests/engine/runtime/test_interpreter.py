@@ -197,7 +197,7 @@ def test_engine_continues_after_the_app_loop_closes(process: Process):
 
 @on_a_loop
 async def test_the_loop_waits_until_the_engine_has_done_its_work(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(interpreter, "WAIT_MOST_S", PATIENCE_S)
+    monkeypatch.setattr(interpreter, "WAIT_MAX_S", PATIENCE_S)
     monkeypatch.setattr(GilYield, "_is_busy", lambda self: True)
     turns, seen, over = 0, [], threading.Event()
 

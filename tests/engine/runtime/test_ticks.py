@@ -12,11 +12,11 @@ from tests.waiting import until
 class Ticking:
     """A tick target with a settable next deadline."""
 
-    def __init__(self, at_latest_s: float = 1000.0) -> None:
+    def __init__(self, deadline_s: float = 1000.0) -> None:
         self.count = 0
         self.asked: list[int] = []
-        self.at_latest_s = at_latest_s
-        self.ticks = Ticks(self._tick, at_latest_s=self._until_next)
+        self.deadline_s = deadline_s
+        self.ticks = Ticks(self._tick, deadline_s=self._until_next)
         self.then = lambda: None
 
     def _tick(self) -> None:
@@ -25,7 +25,7 @@ class Ticking:
 
     def _until_next(self) -> float:
         self.asked.append(self.count)
-        return self.at_latest_s
+        return self.deadline_s
 
 
 @on_a_loop

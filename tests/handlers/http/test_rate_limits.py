@@ -93,7 +93,7 @@ def kind_and_transport(told: str) -> tuple[str, Any]:
     return "websocket" if told == transport else told, transport
 
 
-async def refuse(exchange: Exchange, told: str, transport: Any, least_s: float) -> None:
+async def refuse(exchange: Exchange, told: str, transport: Any, min_s: float) -> None:
     """Have a resource of the kind *told* refused, and add one of each kind: at the same port, and at another one."""
     drm = ResourceManager(cluster="orders", node="a", websocket_transport=transport)
     async with served(exchange), served(Exchange()) as other, drm:
@@ -102,7 +102,7 @@ async def refuse(exchange: Exchange, told: str, transport: Any, least_s: float) 
         await drm.publish("x", b"")
         await until(lambda: any(row["held_back"] for row in drm.budgets.list()))
         [row] = drm.budgets.list()
-        assert least_s - 2 - (time.monotonic() - began) < row["held_back"]["seconds"] < 1.3 * least_s
+        assert min_s - 2 - (time.monotonic() - began) < row["held_back"]["seconds"] < 1.3 * min_s
         assert row["group"] == (f"1st-webhook@{exchange.url}" if told == "webhook" else exchange.url)
         if told == "webhook":
             return  # its cooldown is its own

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pydrm.agent.handles.failure import FailedAttempt
-from pydrm.handlers.http_poll.circuit_breakers import FAILURES_MAX, OPEN_FIRST_S, OPEN_LONGEST_S, CircuitBreakers
+from pydrm.handlers.http_poll.circuit_breakers import FAILURES_MAX, OPEN_INITIAL_S, OPEN_MAX_S, CircuitBreakers
 
 HOST = "http://x.example:80"
 
@@ -18,7 +18,7 @@ def opened(now: float = 0.0) -> CircuitBreakers:
 def test_consecutive_failures_open_the_circuit_for_that_host_only() -> None:
     circuits = opened()
 
-    assert circuits.admit(HOST, 0.0, 5.0) == OPEN_FIRST_S
+    assert circuits.admit(HOST, 0.0, 5.0) == OPEN_INITIAL_S
     assert circuits.admit("http://y.example:80", 0.0, 5.0) == 0
 
 
@@ -35,17 +35,17 @@ def test_one_success_keeps_the_circuit_closed() -> None:
 def test_half_open_circuit_allows_one_probe() -> None:
     circuits = opened()
 
-    assert circuits.admit(HOST, OPEN_FIRST_S, 5.0) == 0
-    assert circuits.admit(HOST, OPEN_FIRST_S, 5.0) == 5.0
+    assert circuits.admit(HOST, OPEN_INITIAL_S, 5.0) == 0
+    assert circuits.admit(HOST, OPEN_INITIAL_S, 5.0) == 5.0
 
 
 def test_successful_probe_closes_the_circuit() -> None:
     circuits = opened()
-    circuits.admit(HOST, OPEN_FIRST_S, 5.0)
+    circuits.admit(HOST, OPEN_INITIAL_S, 5.0)
 
     circuits.succeeded(HOST)
 
-    assert circuits.admit(HOST, OPEN_FIRST_S, 5.0) == 0
+    assert circuits.admit(HOST, OPEN_INITIAL_S, 5.0) == 0
 
 
 def test_failed_probe_doubles_the_open_time_up_to_a_minute() -> None:
@@ -56,16 +56,16 @@ def test_failed_probe_doubles_the_open_time_up_to_a_minute() -> None:
         assert circuits.admit(HOST, now, 5.0) == 0
         circuits.failed(HOST, now)
 
-    assert waits[:3] == [OPEN_FIRST_S, 2 * OPEN_FIRST_S, 4 * OPEN_FIRST_S]
-    assert waits[-1] == OPEN_LONGEST_S
+    assert waits[:3] == [OPEN_INITIAL_S, 2 * OPEN_INITIAL_S, 4 * OPEN_INITIAL_S]
+    assert waits[-1] == OPEN_MAX_S
 
 
 def test_unfinished_probe_times_out() -> None:
     """Its hold may have ended."""
     circuits = opened()
-    circuits.admit(HOST, OPEN_FIRST_S, 5.0)
+    circuits.admit(HOST, OPEN_INITIAL_S, 5.0)
 
-    assert circuits.admit(HOST, OPEN_FIRST_S + 5.0, 5.0) == 0
+    assert circuits.admit(HOST, OPEN_INITIAL_S + 5.0, 5.0) == 0
 
 
 def test_requests_in_flight_do_not_extend_the_open_time() -> None:
@@ -73,7 +73,7 @@ def test_requests_in_flight_do_not_extend_the_open_time() -> None:
     for _ in range(100):
         circuits.failed(HOST, 0.5)
 
-    assert circuits.admit(HOST, 0.5, 5.0) == OPEN_FIRST_S - 0.5
+    assert circuits.admit(HOST, 0.5, 5.0) == OPEN_INITIAL_S - 0.5
 
 
 def test_failing_url_on_a_healthy_host_trips_only_its_own_circuit() -> None:
@@ -81,7 +81,7 @@ def test_failing_url_on_a_healthy_host_trips_only_its_own_circuit() -> None:
     for _ in range(FAILURES_MAX):
         circuits.failed_behind(HOST, f"{HOST}/bad", 0.0)
 
-    assert circuits.admit(HOST, 0.0, 5.0, url=f"{HOST}/bad") == OPEN_FIRST_S
+    assert circuits.admit(HOST, 0.0, 5.0, url=f"{HOST}/bad") == OPEN_INITIAL_S
     assert circuits.admit(HOST, 0.0, 5.0, url=f"{HOST}/good") == 0
 
 
@@ -91,17 +91,17 @@ def test_a_url_without_a_path_has_a_breaker_besides_that_of_its_host() -> None:
     for _ in range(FAILURES_MAX):
         circuits.failed_behind(HOST, HOST, 0.0)
 
-    assert circuits.admit(HOST, 0.0, 5.0, url=HOST) == OPEN_FIRST_S
+    assert circuits.admit(HOST, 0.0, 5.0, url=HOST) == OPEN_INITIAL_S
     assert circuits.admit(HOST, 0.0, 5.0, url=f"{HOST}/good") == 0
 
 
 def test_url_probe_is_not_consumed_while_the_host_circuit_is_open() -> None:
     circuits = opened()
     for _ in range(FAILURES_MAX):
-        circuits.failed(HOST, -OPEN_FIRST_S, url=f"{HOST}/bad")
+        circuits.failed(HOST, -OPEN_INITIAL_S, url=f"{HOST}/bad")
 
-    assert circuits.admit(HOST, 0.5, 5.0, url=f"{HOST}/bad") == OPEN_FIRST_S - 0.5
-    assert circuits.admit(HOST, OPEN_FIRST_S, 5.0, url=f"{HOST}/bad") == 0
+    assert circuits.admit(HOST, 0.5, 5.0, url=f"{HOST}/bad") == OPEN_INITIAL_S - 0.5
+    assert circuits.admit(HOST, OPEN_INITIAL_S, 5.0, url=f"{HOST}/bad") == 0
 
 
 def test_resource_behind_an_open_circuit_shows_the_reason() -> None:

@@ -83,7 +83,7 @@ def position(subject: Resource, due_in_s: float = 0.0, **values: Any) -> bytes:
 def claims_from(interval_s: float, monkeypatch: pytest.MonkeyPatch) -> None:
     """Polls of such an interval are claimed before they are sent, and on a busy machine they may be late."""
     monkeypatch.setattr(poller, "CLAIMED_FROM_S", interval_s)
-    monkeypatch.setattr(poller, "LATE_PART", 0.8)
+    monkeypatch.setattr(poller, "LATE_FRACTION", 0.8)
 
 
 def noted(held: Held) -> dict[str, Any]:

@@ -164,11 +164,11 @@ def test_the_largest_position_fits_into_a_checkpoint() -> None:
     start = "s" * TARGET_BYTES_MAX
     position = PollPosition("d" * 16, 1e9 + 0.5, 0.5, start, failures=2**16, interval_s=0.5, status=500, partial=True)
     for page in range(2 * DIGESTS_MAX):
-        position = position.after({}, b"")[0].turned(str(page).ljust(TARGET_BYTES_MAX))
+        position = position.after({}, b"")[0].next_page(str(page).ljust(TARGET_BYTES_MAX))
     headers = dict.fromkeys(["ETag", "Last-Modified"], "x" * VALIDATOR_BYTES_MAX)
     position, _ = position.after(headers, b"")
     # Inside a list, validators are never saved; and outside, the digests of pages are not.
-    in_list = position.turned("t" * TARGET_BYTES_MAX)
+    in_list = position.next_page("t" * TARGET_BYTES_MAX)
     repeated, _ = position.at(start).after(headers, b"", via="v" * 8)
 
     for one in (in_list, repeated, replace(in_list, target="t" * 1500, start="s" * 1500)):

@@ -281,7 +281,7 @@ def test_recreated_stream_is_read_from_the_start(tmp_path: Path) -> None:
 def test_stream_recreated_during_a_read_is_read_from_the_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The new ids may be lower because the server's clock was set back. Then the only sign is that no entries come."""
     monkeypatch.setattr("pydrm.handlers.redis.stream.BLOCK_S", 0.05)
-    monkeypatch.setattr("pydrm.handlers.redis.stream.LOOK_AGAIN_S", 0.0)
+    monkeypatch.setattr("pydrm.handlers.redis.stream.RECHECK_S", 0.0)
 
     async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         held = Held(inbox.kind, resource(server))

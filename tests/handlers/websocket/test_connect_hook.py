@@ -57,10 +57,10 @@ class Exchange:
 
     @contextlib.asynccontextmanager
     async def served(self) -> AsyncIterator[str]:
-        async with serve(self._serve, "127.0.0.1", 0, process_request=self._look) as server:
+        async with serve(self._serve, "127.0.0.1", 0, process_request=self._check) as server:
             yield f"ws://127.0.0.1:{next(iter(server.sockets)).getsockname()[1]}"
 
-    def _look(self, connection: ServerConnection, request: Request) -> Response | None:
+    def _check(self, connection: ServerConnection, request: Request) -> Response | None:
         self.paths.append(request.path)
         self.headers.append(request.headers.get("X-Signature"))
         return connection.respond(403, "no") if self.refused else None

@@ -97,7 +97,7 @@ def test_all_pages_are_read_at_the_latest_version(api: Api):
 def test_other_pods_are_read_at_the_same_version(api: Api):
     pods = api.list(page(item("a")), page(item("a"), next="x"), page(item("b")))
 
-    assert [(pod.name, pod.role) for pod in pods] == [("a", Role.REPLICA), ("b", Role.LOOKALIKE)]
+    assert [(pod.name, pod.role) for pod in pods] == [("a", Role.REPLICA), ("b", Role.SIMILAR)]
     query = {"fieldSelector": "status.phase!=Succeeded,status.phase!=Failed", "limit": "100"}
     exact = {"resourceVersion": "42", "resourceVersionMatch": "Exact"}
     assert [dict(one.query) for one in api.requests[1:]] == [query | exact, query | {"continue": "x"}]

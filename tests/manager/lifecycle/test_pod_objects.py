@@ -61,21 +61,21 @@ def test_pods_of_a_stateful_set_are_one_workload():
 
     found = classify(msgspec.convert(pods, list[PodObject]), (), own_name="orders-0", port=7001)
 
-    assert [pod.role for pod in found] == [Role.REPLICA, Role.REPLICA, Role.LOOKALIKE]
+    assert [pod.role for pod in found] == [Role.REPLICA, Role.REPLICA, Role.SIMILAR]
 
 
 @pytest.mark.parametrize(
     ("container", "selected", "unselected"),
     [
-        (CELERY | PORT, Role.REPLICA, Role.LOOKALIKE),
-        (UVICORN, Role.REPLICA, Role.LOOKALIKE),
-        ({"command": ["sh", "-c", "exec pydrm run /etc/pydrm.toml"]}, Role.REPLICA, Role.LOOKALIKE),
-        (CELERY | VARIABLES, Role.DOUBTFUL, Role.LOOKALIKE),
-        (CELERY | {"envFrom": [{"configMapRef": {"name": "orders"}}]}, Role.DOUBTFUL, None),
-        (CELERY | SCRATCH, Role.DOUBTFUL, None),
-        (UVICORN | {"args": ["other:app"]}, Role.DOUBTFUL, None),
-        (CELERY | {"volumeMounts": [{"name": "token"}, {"name": "scratch", "readOnly": True}]}, Role.BYSTANDER, None),
-        (CELERY | {"env": [{"name": "PYDRM_ADMIN", "value": "orders:8001"}]}, Role.BYSTANDER, None),
+        (CELERY | PORT, Role.REPLICA, Role.SIMILAR),
+        (UVICORN, Role.REPLICA, Role.SIMILAR),
+        ({"command": ["sh", "-c", "exec pydrm run /etc/pydrm.toml"]}, Role.REPLICA, Role.SIMILAR),
+        (CELERY | VARIABLES, Role.UNCERTAIN, Role.SIMILAR),
+        (CELERY | {"envFrom": [{"configMapRef": {"name": "orders"}}]}, Role.UNCERTAIN, None),
+        (CELERY | SCRATCH, Role.UNCERTAIN, None),
+        (UVICORN | {"args": ["other:app"]}, Role.UNCERTAIN, None),
+        (CELERY | {"volumeMounts": [{"name": "token"}, {"name": "scratch", "readOnly": True}]}, Role.UNRELATED, None),
+        (CELERY | {"env": [{"name": "PYDRM_ADMIN", "value": "orders:8001"}]}, Role.UNRELATED, None),
     ],
 )
 def test_role_of_another_workload(container: dict[str, Any], selected: Role, unselected: Role | None):
@@ -84,7 +84,7 @@ def test_role_of_another_workload(container: dict[str, Any], selected: Role, uns
 
 
 def test_shared_sidecar_does_not_make_a_worker_a_replica():
-    assert judged(item("other", CELERY), own=UVICORN).role is Role.DOUBTFUL
+    assert judged(item("other", CELERY), own=UVICORN).role is Role.UNCERTAIN
     assert judged(item("other", UVICORN), own=UVICORN).role is Role.REPLICA
 
 
@@ -97,7 +97,7 @@ def test_variables_are_enough_if_the_own_pod_declares_no_port():
     [
         ("registry:5000/orders", Role.REPLICA),
         ("registry:5000/orders:1@sha256:00", Role.REPLICA),
-        ("registry:5000/redis:2", Role.BYSTANDER),
+        ("registry:5000/redis:2", Role.UNRELATED),
     ],
 )
 def test_entry_point_of_the_same_image_is_the_same_command(image: str, role: Role):

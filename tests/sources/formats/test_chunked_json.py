@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from pydrm.sources.formats.chunked_json import AT_ONCE_BYTES_MAX, decode_json
+from pydrm.sources.formats.chunked_json import UNCHUNKED_BYTES_MAX, decode_json
 
 ENTRIES = [{"id": f"r{number}", "on": True, "rate": 1.5, "none": None} for number in range(10_000)]
 
 
-@pytest.mark.parametrize("value", [ENTRIES, {"data": {"items": ENTRIES}, "next": None}, "x" * AT_ONCE_BYTES_MAX, {}])
+@pytest.mark.parametrize("value", [ENTRIES, {"data": {"items": ENTRIES}, "next": None}, "x" * UNCHUNKED_BYTES_MAX, {}])
 def test_the_result_does_not_depend_on_the_length(value: Any) -> None:
     assert decode_json(b"\n " + json.dumps(value, indent=1).encode()) == value
 

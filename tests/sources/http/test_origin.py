@@ -22,7 +22,7 @@ def source(nginx: Nginx, path: str = "list.json", **fields: Any) -> Resource:
 @pytest.fixture
 def always_conditional(monkeypatch: pytest.MonkeyPatch) -> None:
     """On a busy machine, ten short intervals may pass between any two fetches."""
-    monkeypatch.setattr("pydrm.sources.http.origin.UNCONDITIONAL_EVERY", 100_000)
+    monkeypatch.setattr("pydrm.sources.http.origin.UNCONDITIONAL_INTERVAL", 100_000)
 
 
 def test_listed_entries_are_added_and_missing_ones_removed() -> None:

@@ -75,7 +75,9 @@ class Candidates:
         self.spreads = protocol_active(state.settings, Since.PLACEMENT_CONSTRAINTS)
         self._accepting = self.nodes
         self._are_equal = not (self.capacities or self.cordoned or self.avoided or self.suspects or self._withheld)
-        self.differ = bool(state.index.companions.counts) or bool(self._silent) or not state.capabilities.are_alike
+        self.differ = (
+            bool(state.index.anti_affinity_peers.counts) or bool(self._silent) or not state.capabilities.are_alike
+        )
 
     def choose(self, loads: Loads, assignment: Assignment, previous: str) -> str | None:
         """
@@ -83,7 +85,7 @@ class Candidates:
 
         An avoided node is preferred to one that has given up on the resource, which is preferred to none.
         """
-        if self._may_go_anywhere(assignment):
+        if self._is_unconstrained(assignment):
             return loads.least(previous)
         excluded = self.excluded_or_cordoned(assignment) if self.cordoned else self.excluded(assignment)
         protected = self._withheld.get(assignment.resource, ())
@@ -91,17 +93,17 @@ class Candidates:
         if self.suspects and assignment.resource in self.suspects:
             return self._isolate(loads, assignment, previous, excluded)
         if protected or (not assignment.failed and not self.avoided):
-            return self._least(loads, assignment, previous, excluded)
+            return self._min(loads, assignment, previous, excluded)
         tried = self.excluded_or_tried(assignment)
         unwanted = [self._or_avoided(assignment.group, tried), tried, excluded]
         if assignment.failed and protocol_active(self._state.settings, Since.IMPAIRED_NODES):
             # Every node has given up. One that always fails has the least load, and must not get every retry.
             healthy = (*excluded, *impaired(self._state))
             unwanted[2:2] = [(*healthy, assignment.failed[-1][0]), healthy]
-        chosen = (self._least(loads, assignment, previous, names) for names in unwanted)
+        chosen = (self._min(loads, assignment, previous, names) for names in unwanted)
         return next((name for name in chosen if name is not None), None)
 
-    def _may_go_anywhere(self, assignment: Assignment) -> bool:
+    def _is_unconstrained(self, assignment: Assignment) -> bool:
         """Return whether load is the only criterion for placing *assignment*."""
         if not self._are_equal or assignment.excluded or assignment.failed or assignment.group in self._state.per_node:
             return False
@@ -121,7 +123,7 @@ class Candidates:
         if is_confirmed_suspect(suspect):
             excluded = (*excluded, *protected_voters(self._state, suspect))
             unwanted = (*excluded, *self._isolated)
-        name = self._least(loads, assignment, previous, unwanted) or self._least(loads, assignment, previous, excluded)
+        name = self._min(loads, assignment, previous, unwanted) or self._min(loads, assignment, previous, excluded)
         if name is not None:
             self._isolated = (*self._isolated, name)
             self.avoided = (*self.avoided, name)
@@ -129,11 +131,11 @@ class Candidates:
 
     def next_after_drain(self, loads: Loads, assignment: Assignment) -> str | None:
         """Return the node that takes over from a draining one. `choose` decides again if the holder releases first."""
-        if self._may_go_anywhere(assignment):
+        if self._is_unconstrained(assignment):
             return loads.least("")
         excluded = (*self.excluded_or_cordoned(assignment), *self._withheld.get(assignment.resource, ()))
         with_avoided = self._or_avoided(assignment.group, excluded)
-        return self._least(loads, assignment, "", with_avoided) or self._least(loads, assignment, "", excluded)
+        return self._min(loads, assignment, "", with_avoided) or self._min(loads, assignment, "", excluded)
 
     def _or_avoided(self, group: str, excluded: Sequence[str]) -> Sequence[str]:
         """Return *excluded* plus the avoided nodes, unless only those have room for another resource of *group*."""
@@ -141,32 +143,32 @@ class Candidates:
         # A node without room could not open it, and would have to release it for one of these.
         return (
             excluded
-            if self.avoided and not self._with_room(group, names) and self._with_room(group, excluded)
+            if self.avoided and not self._with_capacity(group, names) and self._with_capacity(group, excluded)
             else names
         )
 
-    def _least(self, loads: Loads, assignment: Assignment, previous: str, excluded: Sequence[str]) -> str | None:
+    def _min(self, loads: Loads, assignment: Assignment, previous: str, excluded: Sequence[str]) -> str | None:
         """Return the least loaded node not in *excluded*, among those with room and the fewest anti-affinity peers."""
-        if assignment.group in self._state.per_node and (with_room := self._with_room(assignment.group, excluded)):
+        if assignment.group in self._state.per_node and (with_room := self._with_capacity(assignment.group, excluded)):
             excluded = (*excluded, *[name for name in self.nodes if name not in with_room])
         apart = self._needs(assignment.resource).apart if self.spreads else ""
         if apart:
-            able = [name for name in self.nodes if name not in excluded]
-            near = {name: self.companions(apart, name) for name in able}
+            eligible = [name for name in self.nodes if name not in excluded]
+            near = {name: self.anti_affinity_peers(apart, name) for name in eligible}
             fewest = min(near.values(), default=0)
-            excluded = (*excluded, *[name for name in able if near[name] > fewest])
+            excluded = (*excluded, *[name for name in eligible if near[name] > fewest])
         name = loads.least(previous, excluded, assignment.weight)
         if apart and name is not None:
             self.record_move(apart, None, name)
         if name is not None and assignment.group in self._state.per_node:
-            self.take_room(assignment.group, name)
+            self.reserve_capacity(assignment.group, name)
         return name
 
-    def _with_room(self, group: str, excluded: Sequence[str]) -> list[str]:
+    def _with_capacity(self, group: str, excluded: Sequence[str]) -> list[str]:
         """Return the nodes not in *excluded* that have room for another connection of *group*."""
         return [name for name in self.nodes if name not in excluded and self.room(group, name) > 0]
 
-    def take_room(self, group: str, name: str) -> None:
+    def reserve_capacity(self, group: str, name: str) -> None:
         """Reserve a connection of *group* on the node, for a placement that is not in the state yet."""
         self._taken[group, name] += 1
 
@@ -188,34 +190,36 @@ class Candidates:
         return Counter()
 
     @cached_property
-    def _companions(self) -> dict[str, Counter[str]]:
+    def _anti_affinity_counts(self) -> dict[str, Counter[str]]:
         """The size of each anti-affinity group per zone or node, including moves that are not in the state yet."""
         return {}
 
-    def companions(self, apart: str, name: str) -> int:
+    def anti_affinity_peers(self, apart: str, name: str) -> int:
         """Return the number of resources of anti-affinity group *apart* on the node, or in its zone if it has one."""
-        return self._companions_by_place(apart)[self.places[name]]
+        return self._anti_affinity_by_place(apart)[self.places[name]]
 
-    def _companions_by_place(self, apart: str) -> Counter[str]:
-        counts = self._companions.get(apart)
+    def _anti_affinity_by_place(self, apart: str) -> Counter[str]:
+        counts = self._anti_affinity_counts.get(apart)
         if counts is None:
-            counts = self._companions[apart] = self._state.index.companions.by_place(apart, self.places)
+            counts = self._anti_affinity_counts[apart] = self._state.index.anti_affinity_peers.by_place(
+                apart, self.places
+            )
         return counts
 
-    def record_move(self, apart: str, giver: str | None, receiver: str) -> None:
+    def record_move(self, apart: str, donor: str | None, receiver: str) -> None:
         """Count a resource on its next node now, because more may be placed before the state is updated."""
-        counts = self._companions_by_place(apart)
+        counts = self._anti_affinity_by_place(apart)
         counts[self.places[receiver]] += 1
-        if giver is not None:
-            counts[self.places[giver]] -= 1
+        if donor is not None:
+            counts[self.places[donor]] -= 1
 
-    def may_go(self, needs: Requirements, giver: str, receiver: str) -> bool:
-        """Return whether *receiver* meets *needs* and has fewer anti-affinity peers of the resource than *giver*."""
+    def may_move_to(self, needs: Requirements, donor: str, receiver: str) -> bool:
+        """Return whether *receiver* meets *needs* and has fewer anti-affinity peers of the resource than *donor*."""
         if receiver in self.ineligible(needs):
             return False
-        if not needs.apart or not self.spreads or self.places[giver] == self.places[receiver]:
+        if not needs.apart or not self.spreads or self.places[donor] == self.places[receiver]:
             return True
-        return self.companions(needs.apart, receiver) < self.companions(needs.apart, giver)
+        return self.anti_affinity_peers(needs.apart, receiver) < self.anti_affinity_peers(needs.apart, donor)
 
     def without_flapping(self) -> Candidates:
         """Return these candidates without the nodes that are excluded from rebalancing."""
@@ -246,7 +250,7 @@ class Candidates:
         unknown = self._silent if needs.labels and self._state.capabilities.counts_labels else ()
         return (*lacking, *unknown) if unknown else lacking
 
-    def fit_nowhere(self, needs: Requirements) -> bool:
+    def is_unplaceable(self, needs: Requirements) -> bool:
         """Return whether no candidate meets *needs*."""
         ineligible = self.ineligible(needs)
         return bool(ineligible) and all(name in ineligible for name in self.nodes)
@@ -255,9 +259,9 @@ class Candidates:
         """Return the requirements of the waiting resources that some candidate meets, in no particular order."""
         basis = (self._state.capabilities.revision, self._silent, *self.nodes)
         index = self._state.index
-        return index.placeable.passing(index.waiting, lambda needs: not self.fit_nowhere(needs), basis)
+        return index.placeable.passing(index.waiting, lambda needs: not self.is_unplaceable(needs), basis)
 
-    def is_left_to_cordoned(self, needs: Requirements) -> bool:
+    def only_cordoned_fit(self, needs: Requirements) -> bool:
         """Return whether every node that meets *needs* is cordoned."""
         ineligible = self.ineligible(needs)
         return all(name in ineligible or name in self.cordoned for name in self.nodes)
@@ -269,7 +273,7 @@ class Candidates:
         groups = list(self._state.per_node)
         return frozenset(group for group in groups if all(self.room(group, name) <= 0 for name in others))
 
-    def is_left_for_room(self, name: str) -> bool:
+    def only_has_full_groups(self, name: str) -> bool:
         """Return whether all resources of the node belong to `full_groups`, without inspecting each one."""
         groups = self._state.index.groups
         full = sum(groups.get(group, {}).get(name, 0) for group in self.full_groups)
@@ -306,7 +310,7 @@ class Candidates:
         tried = [name for name, incarnation in assignment.failed if self._is_current(name, incarnation)]
         return (*self.excluded_or_cordoned(assignment), *tried)
 
-    def why_not(self, assignment: Assignment, name: str) -> str:
+    def move_blocker(self, assignment: Assignment, name: str) -> str:
         """
         Return the reason why an operator cannot move the resource to node *name*, or "" if that is possible.
 

@@ -41,8 +41,8 @@ def decide_assess(state: State, command: Assess) -> Decision:
         holder = assignment.holder if assignment is not None and assignment.phase is Phase.HELD else None
         if assignment is None or holder is None or holder.node == node.name or assignment.previous:
             return rejected(Reason.STALE, f"{command.trial} cannot be moved to {node.name} now")
-        if why_not := Candidates(state).why_not(assignment, node.name):
-            return rejected(Reason.INVALID, f"{node.name} cannot hold {command.trial}: {why_not}")
+        if move_blocker := Candidates(state).move_blocker(assignment, node.name):
+            return rejected(Reason.INVALID, f"{node.name} cannot hold {command.trial}: {move_blocker}")
         target = Holder(node.name, node.incarnation, draft.number(), state.records[command.trial].revision)
         draft.apply_trigger(assignment.key, Trigger.MOVED, Cause.TRIAL, target=target)
     return Decision(Done(), tuple(draft.changes))

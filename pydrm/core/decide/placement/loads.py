@@ -52,16 +52,16 @@ class Loads:
         return load if self._capacities is None else (2 * load + weight) * _SCALE // self._capacities[name]
 
 
-def difference(giver: tuple[int, int], receiver: tuple[int, int]) -> tuple[int, int]:
+def difference(donor: tuple[int, int], receiver: tuple[int, int]) -> tuple[int, int]:
     """
-    Return by how much the load of *giver* exceeds that of *receiver*, as a fraction. Each is a (load, capacity).
+    Return by how much the load of *donor* exceeds that of *receiver*, as a fraction. Each is a (load, capacity).
 
     Moving less than that improves the balance, and moving half of it is optimal. Such a move reduces the sum of load *
     load / capacity over all nodes, so resources cannot move in cycles.
     """
-    if giver[1] == receiver[1]:
-        return giver[0] - receiver[0], 1
-    return 2 * (giver[0] * receiver[1] - receiver[0] * giver[1]), giver[1] + receiver[1]
+    if donor[1] == receiver[1]:
+        return donor[0] - receiver[0], 1
+    return 2 * (donor[0] * receiver[1] - receiver[0] * donor[1]), donor[1] + receiver[1]
 
 
 def distribute(loads: dict[str, int], weight: int, count: int, capacities: Mapping[str, int] | None = None) -> None:

@@ -30,7 +30,7 @@ from pydrm.core.decide.placement.rebalance import (
     begin_rebalancing,
     evict_misplaced,
     held,
-    is_even,
+    is_balanced,
     loads_of,
     may_leave,
     next_holders,
@@ -48,9 +48,9 @@ STEP_ASSIGNMENTS_MAX = 500
 Stage = Callable[[State, int], list[Change]]
 
 
-def admit(state: State, draft: Draft, newcomers: Sequence[Assignment]) -> None:
+def admit(state: State, draft: Draft, new_resources: Sequence[Assignment]) -> None:
     """
-    Create the WAITING assignments *newcomers*, in ticket order. Their records are already in *draft*.
+    Create the WAITING assignments *new_resources*, in ticket order. Their records are already in *draft*.
 
     They are assigned here if `place`, run right after this command, would assign all of them and no earlier stage would
     change anything. They get the same tokens as from `place`. The resulting state is identical either way, so replicas
@@ -62,14 +62,14 @@ def admit(state: State, draft: Draft, newcomers: Sequence[Assignment]) -> None:
     if state.rebalance_state.suspects and protocol_active(state.settings, Since.PROTECT_IN_MEMORY_VOTERS):
         # `place` assigns a suspect first, even one that was removed and is now added again.
         recorded = {one.resource for one in state.rebalance_state.suspects}
-        others_first = others_first or any(one.resource in recorded for one in newcomers)
+        others_first = others_first or any(one.resource in recorded for one in new_resources)
     before = len(draft.changes)
-    if candidates.nodes and not others_first and len(newcomers) <= STEP_ASSIGNMENTS_MAX:
-        _place(state, draft, candidates, newcomers, STEP_ASSIGNMENTS_MAX, Cause.ADDED)
-    if len(draft.changes) - before < len(newcomers):
-        for newcomer in newcomers:
-            if not draft.touched(newcomer.key):
-                draft.change(newcomer, Cause.ADDED)
+    if candidates.nodes and not others_first and len(new_resources) <= STEP_ASSIGNMENTS_MAX:
+        _place(state, draft, candidates, new_resources, STEP_ASSIGNMENTS_MAX, Cause.ADDED)
+    if len(draft.changes) - before < len(new_resources):
+        for new_resource in new_resources:
+            if not draft.touched(new_resource.key):
+                draft.change(new_resource, Cause.ADDED)
 
 
 def sweep(state: State, limit: int) -> list[Change]:
@@ -130,7 +130,7 @@ def place(state: State, limit: int) -> list[Change]:
 
 def balance(state: State, limit: int) -> list[Change]:
     """Start moving resources off draining or ineligible nodes, then start the moves that improve the balance."""
-    if is_even(state) or _recovers(state):
+    if is_balanced(state) or _recovers(state):
         return []
     candidates = Candidates(state)
     draft = Draft(state)
@@ -185,10 +185,10 @@ def _drain(state: State, draft: Draft, candidates: Candidates, limit: int) -> No
     loads = Loads(loads_of(state, candidates), candidates.capacities)
     for name, node in sorted(state.nodes.items()):
         stops = node.state is NodeState.DRAINING
-        if not stops and (name not in candidates.drained or candidates.is_left_for_room(name)):
+        if not stops and (name not in candidates.drained or candidates.only_has_full_groups(name)):
             continue
         # Skip the resources that cannot leave, to avoid scanning them after each command.
-        lines = [line for line in state.index.lines(name) if stops or not candidates.is_left_to_cordoned(line[0][1])]
+        lines = [line for line in state.index.lines(name) if stops or not candidates.only_cordoned_fit(line[0][1])]
         leaving = held(state, draft, state.index.newest_first(lines))
         if not stops and candidates.full_groups:
             leaving = (one for one in leaving if one.group not in candidates.full_groups)

@@ -32,7 +32,7 @@ from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.changes import Cause
 from pydrm.core.state.history import Happened
-from pydrm.core.state.indexes.assignments import Lot, is_movable
+from pydrm.core.state.indexes.assignments import ResourceClass, is_movable
 from pydrm.core.state.records.assignments import Assignment, Condition, Holder, Phase
 from pydrm.core.state.records.definitions import SOURCE_PREFIX
 from pydrm.core.state.records.nodes import NodeState
@@ -43,7 +43,7 @@ from pydrm.core.state.state import State
 _FULL_MAX = 20
 
 
-def is_even(state: State) -> bool:
+def is_balanced(state: State) -> bool:
     """
     Return whether no resource is moving or needs to move.
 
@@ -60,17 +60,17 @@ def is_even(state: State) -> bool:
             return False
         if accepts(node) and name not in apart:
             loads[name] = state.index.load.get(name, 0)
-    uneven = bool(loads) and max(loads.values()) - min(loads.values()) >= 2
-    if not state.capabilities and not state.index.companions.counts:
-        return not uneven
+    unbalanced = bool(loads) and max(loads.values()) - min(loads.values()) >= 2
+    if not state.capabilities and not state.index.anti_affinity_peers.counts:
+        return not unbalanced
     if state.capabilities and next(_misplaced(state), None) is not None:
         return False
-    if not (uneven or state.capabilities.capacities_differ or state.index.companions.counts):
+    if not (unbalanced or state.capabilities.capacities_differ or state.index.anti_affinity_peers.counts):
         return True
     candidates = Candidates(state).without_flapping()
     if next(_crowded(state, candidates), None) is not None:
         return False
-    return not (uneven or candidates.capacities) or not _improves(state, candidates)
+    return not (unbalanced or candidates.capacities) or not _improves(state, candidates)
 
 
 def is_exempt(state: State, needs: Requirements) -> bool:
@@ -78,84 +78,90 @@ def is_exempt(state: State, needs: Requirements) -> bool:
     return needs.kind.startswith(SOURCE_PREFIX) and protocol_active(state.settings, Since.SOURCES_STAY)
 
 
-def shunned(state: State, resource: str) -> list[str]:
+def former_holders(state: State, resource: str) -> list[str]:
     """Return the nodes to which rebalancing does not move *resource* again, according to its history (rule 5)."""
-    givers: list[str] = []
+    donors: list[str] = []
     for row in state.history.of(resource) if protocol_active(state.settings, Since.NO_REBALANCING_BACK) else ():
         if row.happened is Happened.MOVES and row.cause is Cause.BALANCED:
-            givers.append(row.node)
+            donors.append(row.node)
         elif row.happened in (Happened.MOVES, Happened.ADDED) or row.cause is Cause.EXPIRED:
-            givers.clear()
-    return [node for node in dict.fromkeys(givers) if givers.count(node) > 1]
+            donors.clear()
+    return [node for node in dict.fromkeys(donors) if donors.count(node) > 1]
 
 
 def _improves(state: State, candidates: Candidates) -> bool:
-    """Return whether any move improves the balance. This inspects lots, not individual resources."""
+    """Return whether any move improves the balance. This inspects resource classes, not individual resources."""
     places = {name: candidates.place_of(name, load) for name, load in loads_of(state, candidates).items()}
-    for giver in candidates.nodes:
-        gaps = {name: difference(places[giver], place) for name, place in places.items()}
+    for donor in candidates.nodes:
+        gaps = {name: difference(places[donor], place) for name, place in places.items()}
         lighter: dict[int, list[str]] = {}  # for each weight the nodes to which it could go, by the loads alone
-        for weight, needs in state.index.movable.get(giver, ()):
+        for weight, needs in state.index.movable.get(donor, ()):
             if is_exempt(state, needs):
                 continue
             if weight not in lighter:
                 lighter[weight] = [name for name, (most, unit) in gaps.items() if weight * unit < most]
-            if any(candidates.may_go(needs, giver, name) for name in lighter[weight]):
+            if any(candidates.may_move_to(needs, donor, name) for name in lighter[weight]):
                 return True
     return False
 
 
-def _crowded(state: State, candidates: Candidates) -> Iterator[tuple[Lot, str, str]]:
-    """Yield each lot that violates anti-affinity, with its node and the node to move one of its resources to."""
+def _crowded(state: State, candidates: Candidates) -> Iterator[tuple[ResourceClass, str, str]]:
+    """
+    Yield each resource class that violates anti-affinity, with its node and the node to move one of its resources to.
+    """
     if not candidates.spreads or len(candidates.nodes) < 2:
         return
-    crowded = dict.fromkeys(state.index.companions.crowded(candidates.places))
+    crowded = dict.fromkeys(state.index.anti_affinity_peers.crowded(candidates.places))
     if not crowded:
         return
     # Resources that only their current node can hold can never be spread out, so skip them before counting.
-    lots: defaultdict[str, list[tuple[str, Lot]]] = defaultdict(list)
-    for giver in candidates.nodes:
-        for lot in state.index.movable.get(giver, ()):
-            if lot[1].apart in crowded and not is_exempt(state, lot[1]):
-                ineligible = candidates.ineligible(lot[1])
-                if any(name != giver and name not in ineligible for name in candidates.nodes):
-                    lots[lot[1].apart].append((giver, lot))
+    classes: defaultdict[str, list[tuple[str, ResourceClass]]] = defaultdict(list)
+    for donor in candidates.nodes:
+        for resource_class in state.index.movable.get(donor, ()):
+            if resource_class[1].apart in crowded and not is_exempt(state, resource_class[1]):
+                ineligible = candidates.ineligible(resource_class[1])
+                if any(name != donor and name not in ineligible for name in candidates.nodes):
+                    classes[resource_class[1].apart].append((donor, resource_class))
     loads = Loads(loads_of(state, candidates), candidates.capacities)
-    for apart, held_by in sorted(lots.items()):
-        near = {name: candidates.companions(apart, name) for name in candidates.nodes}
+    for apart, held_by in sorted(classes.items()):
+        near = {name: candidates.anti_affinity_peers(apart, name) for name in candidates.nodes}
         held_by.sort(key=lambda one: (-near[one[0]], one))
-        for giver, lot in held_by:
-            excluded = [name for name in near if near[name] > near[giver] - 2 or name in candidates.ineligible(lot[1])]
-            receiver = loads.least("", excluded, lot[0])
+        for donor, resource_class in held_by:
+            excluded = [
+                name
+                for name in near
+                if near[name] > near[donor] - 2 or name in candidates.ineligible(resource_class[1])
+            ]
+            receiver = loads.least("", excluded, resource_class[0])
             if receiver is not None:
-                yield lot, giver, receiver
+                yield resource_class, donor, receiver
 
 
-def _spread_out(state: State, draft: Draft, candidates: Candidates, limit: int) -> None:
+def _enforce_anti_affinity(state: State, draft: Draft, candidates: Candidates, limit: int) -> None:
     """Start moving resources that violate anti-affinity, one per group at a time."""
     begun: set[str] = set()
-    for lot, giver, receiver in _crowded(state, candidates):
-        if lot[1].apart in begun or len(begun) >= limit:
+    for resource_class, donor, receiver in _crowded(state, candidates):
+        if resource_class[1].apart in begun or len(begun) >= limit:
             continue
-        newest = filter(is_movable, held(state, draft, state.index.settled[giver][lot].newest_first()))
+        newest = filter(is_movable, held(state, draft, state.index.settled[donor][resource_class].newest_first()))
         few = islice(newest, _FULL_MAX)
         assignment = next((one for one in few if candidates.room(one.group, receiver) > 0), None)
         if assignment is not None:
-            begun.add(lot[1].apart)
+            begun.add(resource_class[1].apart)
             begin_move(state, draft, assignment, candidates, receiver, Cause.BALANCED)
 
 
-def _misplaced(state: State) -> Iterator[tuple[str, Lot]]:
-    """Yield (node, lot) for resources whose requirements their node does not meet."""
-    settled = ((name, lot) for name, lots in state.index.settled.items() for lot in lots)
+def _misplaced(state: State) -> Iterator[tuple[str, ResourceClass]]:
+    """Yield (node, resource class) for resources whose requirements their node does not meet."""
+    settled = ((name, resource_class) for name, classes in state.index.settled.items() for resource_class in classes)
 
-    def is_misplaced(place: tuple[str, Lot]) -> bool:
+    def is_misplaced(place: tuple[str, ResourceClass]) -> bool:
         name, (_, needs) = place
         return name in state.capabilities.lacking(needs)
 
-    for name, lot in state.index.misplaced.passing(settled, is_misplaced, state.capabilities.revision):
+    for name, resource_class in state.index.misplaced.passing(settled, is_misplaced, state.capabilities.revision):
         if accepts(state.nodes[name]):
-            yield name, lot
+            yield name, resource_class
 
 
 def evict_misplaced(state: State, draft: Draft, candidates: Candidates, limit: int) -> None:
@@ -163,8 +169,8 @@ def evict_misplaced(state: State, draft: Draft, candidates: Candidates, limit: i
     if not state.capabilities:
         return
     loads = Loads(loads_of(state, candidates), candidates.capacities)
-    for name, lot in sorted(_misplaced(state)):
-        leaving = held(state, draft, state.index.settled[name][lot].newest_first())
+    for name, resource_class in sorted(_misplaced(state)):
+        leaving = held(state, draft, state.index.settled[name][resource_class].newest_first())
         for assignment, receiver in next_holders(candidates, loads, leaving):
             if len(draft.changes) >= limit:
                 return
@@ -175,7 +181,7 @@ def begin_rebalancing(state: State, draft: Draft, candidates: Candidates, limit:
     """Start the moves that restore anti-affinity or improve the balance."""
     # Nodes that stop may hand over in the same step.
     before = len(draft.changes)
-    _spread_out(state, draft, candidates, limit)
+    _enforce_anti_affinity(state, draft, candidates, limit)
     if len(draft.changes) > before:
         return
     # A source node's load excludes incoming resources. Otherwise a resource that it gives away would come back,
@@ -189,32 +195,32 @@ def begin_rebalancing(state: State, draft: Draft, candidates: Candidates, limit:
         found = _next_move(settled, loads, sources, candidates)
         if found is None:
             return
-        giver, receiver, assignment = found
+        donor, receiver, assignment = found
         begin_move(state, draft, assignment, candidates, receiver, Cause.BALANCED)
-        settled[giver] -= assignment.weight
-        loads[giver] -= assignment.weight
+        settled[donor] -= assignment.weight
+        loads[donor] -= assignment.weight
         loads[receiver] += assignment.weight
         if candidates.spreads and (apart := state.needs(assignment.resource).apart):
-            candidates.record_move(apart, giver, receiver)
+            candidates.record_move(apart, donor, receiver)
 
 
 def _next_move(
     settled: dict[str, int], loads: dict[str, int], sources: dict[str, _Movable], candidates: Candidates
 ) -> tuple[str, str, Assignment] | None:
     """Return the source node, destination node and resource of the next move; None if no move helps."""
-    givers = sorted(settled, key=lambda name: (-candidates.relative(name, settled[name]), name))
+    donors = sorted(settled, key=lambda name: (-candidates.relative(name, settled[name]), name))
     receivers = sorted(loads, key=lambda name: (candidates.relative(name, loads[name]), name))
     # If all are equal, a move that does not help the least loaded node helps no other one either.
     for receiver in receivers if candidates.differ or candidates.capacities else receivers[:1]:
         to = candidates.place_of(receiver, loads[receiver])
-        for giver in givers:
-            most, unit = difference(candidates.place_of(giver, settled[giver]), to)
+        for donor in donors:
+            most, unit = difference(candidates.place_of(donor, settled[donor]), to)
             if most <= 0:
                 break
             # A node of greater capacity may come later, and give what this one cannot.
-            assignment = sources[giver].best(most, unit, receiver) if most > unit else None
+            assignment = sources[donor].best(most, unit, receiver) if most > unit else None
             if assignment is not None:
-                return giver, receiver, assignment
+                return donor, receiver, assignment
     return None
 
 
@@ -229,10 +235,10 @@ def _expected_loads(state: State, candidates: Candidates) -> dict[str, int]:
                 arriving[weight, candidates.ineligible(needs)] += len(settled)
     loads = loads_of(state, candidates)
     for (weight, ineligible), count in sorted(arriving.items(), reverse=True):
-        able = {name: load for name, load in loads.items() if name not in ineligible}
-        if able:
-            distribute(able, weight, count, candidates.capacities)
-            loads.update(able)
+        eligible = {name: load for name, load in loads.items() if name not in ineligible}
+        if eligible:
+            distribute(eligible, weight, count, candidates.capacities)
+            loads.update(eligible)
     return loads
 
 
@@ -249,8 +255,8 @@ def next_holders(
 
 def may_leave(candidates: Candidates, assignment: Assignment, receiver: str | None) -> bool:
     """Return whether a drained node should hand over to *receiver*, which must be uncordoned and have room."""
-    has_room = receiver is not None and candidates.room(assignment.group, receiver) >= 0
-    return has_room and receiver not in candidates.cordoned
+    has_capacity = receiver is not None and candidates.room(assignment.group, receiver) >= 0
+    return has_capacity and receiver not in candidates.cordoned
 
 
 def loads_of(state: State, candidates: Candidates) -> dict[str, int]:
@@ -269,13 +275,13 @@ def begin_move(
     prepares = record.definition.overlap or (may_stay and may_wait_to_connect(state, record.definition.group))
     # Count it on its next node at once. Otherwise that node could exceed its limit, and resources would come back.
     prepares = prepares or assignment.group in state.per_node
-    # Without a target it would go to the least loaded node, which may be a shunned one.
-    prepares = prepares or (cause is Cause.BALANCED and bool(shunned(state, assignment.resource)))
+    # Without a target it would go to the least loaded node, which may be a former holder.
+    prepares = prepares or (cause is Cause.BALANCED and bool(former_holders(state, assignment.resource)))
     if prepares and receiver is not None and receiver not in candidates.excluded(assignment):
         target = Holder(receiver, candidates.nodes[receiver].incarnation, draft.number(), record.revision)
     # For the other causes, `next_holders` has reserved the connection.
     if cause is Cause.BALANCED and receiver is not None and protocol_active(state.settings, Since.REBALANCING_RESERVES):
-        candidates.take_room(assignment.group, receiver)
+        candidates.reserve_capacity(assignment.group, receiver)
     draft.apply_trigger(assignment.key, Trigger.MOVED, cause, target=target)
 
 
@@ -296,12 +302,12 @@ class _Movable:
         # after each command would be most of its cost.
         self._lines = [
             _Line(
-                lot,
+                resource_class,
                 filter(is_movable, held(state, draft, queue.newest_first())),
-                partial(_may_go, state, candidates, node, is_pool=is_pool),
+                partial(_may_move_to, state, candidates, node, is_pool=is_pool),
             )
-            for lot, queue, is_pool in state.index.movable_lines(node)
-            if not is_exempt(state, lot[1])
+            for resource_class, queue, is_pool in state.index.movable_lines(node)
+            if not is_exempt(state, resource_class[1])
         ]
         self._full = 0
         self._candidates = candidates
@@ -312,15 +318,15 @@ class _Movable:
 
         This is the heaviest one up to half of the difference, or else the lightest one above that.
         """
-        light = [line for line in self._lines if line.lot[0] * unit < most]
-        able = [line for line in light if receiver not in self._candidates.ineligible(line.lot[1])]
+        light = [line for line in self._lines if line.resource_class[0] * unit < most]
+        eligible = [line for line in light if receiver not in self._candidates.ineligible(line.resource_class[1])]
         while self._full <= _FULL_MAX:
-            first = [(line, one) for line in able if (one := line.first(receiver)) is not None]
+            first = [(line, one) for line in eligible if (one := line.first(receiver)) is not None]
             if not first:
                 return None
-            halves = [line.lot[0] for line, _ in first if 2 * line.lot[0] * unit <= most]
-            weight = max(halves) if halves else min(line.lot[0] for line, _ in first)
-            line, assignment = max((each for each in first if each[0].lot[0] == weight), key=_token)
+            halves = [line.resource_class[0] for line, _ in first if 2 * line.resource_class[0] * unit <= most]
+            weight = max(halves) if halves else min(line.resource_class[0] for line, _ in first)
+            line, assignment = max((each for each in first if each[0].resource_class[0] == weight), key=_token)
             if self._candidates.room(assignment.group, receiver) > 0:
                 line.take(receiver)
                 return assignment
@@ -337,14 +343,19 @@ class _Line:
     Each is examined once per receiver. If its anti-affinity peers move afterwards, the next command notices.
 
     Args:
-        lot: Their lot, without `apart`.
-        may_go: Returns whether a resource may move to a receiver.
+        resource_class: Their resource class, without `apart`.
+        may_move_to: Returns whether a resource may move to a receiver.
     """
 
-    def __init__(self, lot: Lot, resources: Iterator[Assignment], may_go: Callable[[Assignment, str], bool]) -> None:
-        self.lot = lot
+    def __init__(
+        self,
+        resource_class: ResourceClass,
+        resources: Iterator[Assignment],
+        may_move_to: Callable[[Assignment, str], bool],
+    ) -> None:
+        self.resource_class = resource_class
         self._more = resources
-        self._may_go = may_go
+        self._may_move_to = may_move_to
         self._seen: list[Assignment | None] = []  # None: it is taken
         self._at: defaultdict[str, int] = defaultdict(int)
 
@@ -358,7 +369,7 @@ class _Line:
                     return None
                 self._seen.append(found)
             one = self._seen[at]
-            if one is not None and self._may_go(one, receiver):
+            if one is not None and self._may_move_to(one, receiver):
                 return one
             self._at[receiver] += 1
 
@@ -371,12 +382,12 @@ class _Line:
         self._at[receiver] += 1
 
 
-def _may_go(
-    state: State, candidates: Candidates, giver: str, assignment: Assignment, receiver: str, *, is_pool: bool
+def _may_move_to(
+    state: State, candidates: Candidates, donor: str, assignment: Assignment, receiver: str, *, is_pool: bool
 ) -> bool:
-    if is_pool and not candidates.may_go(state.needs(assignment.resource), giver, receiver):
+    if is_pool and not candidates.may_move_to(state.needs(assignment.resource), donor, receiver):
         return False
-    return receiver not in shunned(state, assignment.resource)
+    return receiver not in former_holders(state, assignment.resource)
 
 
 def _token(found: tuple[_Line, Assignment]) -> int:

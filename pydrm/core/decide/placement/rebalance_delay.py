@@ -48,7 +48,7 @@ def waits(state: State) -> bool:
     apart = _avoided_or_cordoned(state)
     uncordoned = state.rebalance_state.uncordoned
     return any(
-        node.lives and (node.incarnation > counted or node.name in uncordoned) and node.name not in apart
+        node.is_alive and (node.incarnation > counted or node.name in uncordoned) and node.name not in apart
         for node in list(state.nodes.values())
     )
 
@@ -66,7 +66,7 @@ def _avoided_or_cordoned(state: State) -> tuple[str, ...]:
 def silent(state: State) -> list[str]:
     """Return the live nodes that have not reported their capabilities yet."""
     reported = {name: capabilities.incarnation for name, capabilities in state.capabilities.items()}
-    return [name for name, node in state.nodes.items() if node.lives and reported.get(name) != node.incarnation]
+    return [name for name, node in state.nodes.items() if node.is_alive and reported.get(name) != node.incarnation]
 
 
 def avoided(state: State) -> tuple[str, ...]:
@@ -77,16 +77,16 @@ def avoided(state: State) -> tuple[str, ...]:
 def impaired(state: State) -> tuple[str, ...]:
     """Return the live nodes that cannot open resources that work elsewhere (rule 8). Thread-safe."""
     nodes = [state.nodes.get(name) for name, impairment in state.impairments.items() if impairment.reason]
-    return tuple([node.name for node in nodes if node is not None and node.lives])
+    return tuple([node.name for node in nodes if node is not None and node.is_alive])
 
 
 def _crashing(state: State) -> tuple[str, ...]:
     if not state.rebalance_state.unstable:
         return ()
     apart = isolated(state)
-    living = [name for name, node in list(state.nodes.items()) if node.lives]
-    names = tuple([one.node for one in state.rebalance_state.unstable if one.avoided and one.node in living])
-    if 2 * len(names) >= len(living):
+    alive_nodes = [name for name, node in list(state.nodes.items()) if node.is_alive]
+    names = tuple([one.node for one in state.rebalance_state.unstable if one.avoided and one.node in alive_nodes])
+    if 2 * len(names) >= len(alive_nodes):
         return apart
     return (*names, *[name for name in apart if name not in names]) if apart else names
 
@@ -94,10 +94,10 @@ def _crashing(state: State) -> tuple[str, ...]:
 def decide_rebalance(state: State, command: Even) -> Decision:
     if command.through != state.next_incarnation - 1:
         return rejected(Reason.STALE, f"incarnation {state.next_incarnation - 1} has joined since")
-    living = sum(node.lives for node in state.nodes.values())
+    alive_nodes = sum(node.is_alive for node in state.nodes.values())
     losses = _newest_loss(state.rebalance_state)
     rebalance_state = RebalanceState(
-        command.through, living, state.rebalance_state.unstable, losses, suspects=active_suspects(state)
+        command.through, alive_nodes, state.rebalance_state.unstable, losses, suspects=active_suspects(state)
     )
     return Decision(Done(), changes_to(state, rebalance_state))
 
@@ -113,10 +113,10 @@ def decide_trust(state: State, command: Trust) -> Decision:
 
 def after_join(state: State, node: str, rebalance_state: RebalanceState) -> RebalanceState:
     """Return *rebalance_state* updated for the join of *node*, given the *state* before the join (rule 2)."""
-    living = sum(other.lives for name, other in state.nodes.items() if name != node)
+    alive_nodes = sum(other.is_alive for name, other in state.nodes.items() if name != node)
     # After a cluster-wide power failure, the first nodes are back before the leases of the others expire.
     lost = sum(one.number > rebalance_state.losses for one in rebalance_state.unstable)
-    stayed = min(living, rebalance_state.nodes - lost)
+    stayed = min(alive_nodes, rebalance_state.nodes - lost)
     return (
         replace(rebalance_state, counted=0)
         if rebalance_state.counted and 2 * stayed < rebalance_state.nodes
@@ -135,7 +135,7 @@ def after_loss(state: State, node: Node) -> RebalanceState:
     kept = [_recent(one, now_ms) for one in state.rebalance_state.unstable if one.node in state.nodes]
     counts = {one.node: len(one.losses_ms) for one in kept}
     losses_ms = (*next((one.losses_ms for one in kept if one.node == node.name), ()), now_ms)
-    others = [counts.get(name, 0) for name, other in state.nodes.items() if other.lives and name != node.name]
+    others = [counts.get(name, 0) for name, other in state.nodes.items() if other.is_alive and name != node.name]
     # The median, or the upper one of two. So half of the nodes are never above it.
     most = sorted([*others, len(losses_ms)])[(len(others) + 1) // 2]
     number = _newest_loss(state.rebalance_state) + 1

@@ -24,12 +24,12 @@ class StopPlan(NamedTuple):
     A resource that a node would hand over.
 
     Attributes:
-        taker: The next holder, or None if no node is eligible.
+        recipient: The next holder, or None if no node is eligible.
         is_good: Whether that node is uncordoned and below its connection limit for the third party.
     """
 
     assignment: Assignment
-    taker: str | None
+    recipient: str | None
     is_good: bool
 
 
@@ -43,7 +43,7 @@ def departure(state: State, node: str) -> list[StopPlan]:
     candidates.nodes.pop(node, None)
     loads = Loads(loads_of(state, candidates), candidates.capacities)
     leaving = next_holders(candidates, loads, [one for one in held if one.resource in needs])
-    return [StopPlan(one, taker, may_leave(candidates, one, taker)) for one, taker in leaving]
+    return [StopPlan(one, recipient, may_leave(candidates, one, recipient)) for one, recipient in leaving]
 
 
 def goes_on(state: State, node: str) -> bool:
@@ -55,12 +55,14 @@ def goes_on(state: State, node: str) -> bool:
     record = state.nodes.get(node)
     if record is None:
         return False
-    lots = dict(state.index.settled.get(node, {}))
+    classes = dict(state.index.settled.get(node, {}))
     candidates = Candidates(state)
-    is_moving = state.held_count(node, record.incarnation) > sum(map(len, lots.values()))
+    is_moving = state.held_count(node, record.incarnation) > sum(map(len, classes.values()))
     cordon = state.cordons.get(node)
-    drains = cordon is not None and cordon.drains and node in candidates.nodes and not candidates.is_left_for_room(node)
-    return is_moving or (drains and any(not candidates.is_left_to_cordoned(needs) for _, needs in lots))
+    drains = (
+        cordon is not None and cordon.drains and node in candidates.nodes and not candidates.only_has_full_groups(node)
+    )
+    return is_moving or (drains and any(not candidates.only_cordoned_fit(needs) for _, needs in classes))
 
 
 class Blockers:
@@ -83,8 +85,10 @@ class Blockers:
         needs = self._needs[assignment.resource] = self._state.requirements(record.definition)
         alike = (needs, tuple([holder.node for holder in assignment.excluded]))
         if alike not in self._known:
-            whys = (f"{name}: {self._candidates.why_not(assignment, name)}" for name in self._others[:_NAMED])
-            self._known[alike] = f"no other node may hold it ({'; '.join(whys)})"
+            blocker_texts = (
+                f"{name}: {self._candidates.move_blocker(assignment, name)}" for name in self._others[:_NAMED]
+            )
+            self._known[alike] = f"no other node may hold it ({'; '.join(blocker_texts)})"
         return self._known[alike]
 
 

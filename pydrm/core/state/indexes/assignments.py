@@ -1,8 +1,9 @@
 """
-`Index`: the assignments by incarnation, node, lot and group, as placement needs them.
+`Index`: the assignments by incarnation, node, resource class and group, as placement needs them.
 
-Assignments in the same lot are interchangeable for placement: they have the same weight and requirements. With
-anti-affinity there may be thousands of lots, so lots that differ only in `apart` are also grouped into a pool.
+Assignments in the same resource class are interchangeable for placement: they have the same weight and requirements.
+With anti-affinity there may be thousands of resource classes, so resource classes that differ only in `apart` are also
+grouped into a pool.
 
 The index is derived from the assignments and their definitions, and is never stored. Its ordering must therefore be
 derived from the records too: handles are ordered by token and waiting assignments by ticket, both from one counter.
@@ -27,7 +28,7 @@ from pydrm.core.tables.queue import Queue
 K = TypeVar("K", bound=Hashable)
 T = TypeVar("T")
 
-Lot = tuple[int, Requirements]  # (weight, requirements)
+ResourceClass = tuple[int, Requirements]  # (weight, requirements)
 
 # The phase, then the holder's node, incarnation and condition. Enums are given by value, because they hash slowly.
 Status = tuple[str, str, int, str]
@@ -44,12 +45,13 @@ class Index:
 
     Attributes:
         handles: For each incarnation, the assignments that it may have a handle for, by token.
-        settled: For each node and lot, the resources that stay there unless they are moved, by token.
-        movable: For each node and lot, how many of these may be moved to any other node; zeros are omitted.
-        pools, movable_pools: Like `settled` and `movable`, for resources with anti-affinity. Each key is a lot without
-            `apart`.
+        settled: For each node and resource class, the resources that stay there unless they are moved, by token.
+        movable: For each node and resource class, how many of these may be moved to any other node; zeros are omitted.
+        pools, movable_pools: Like `settled` and `movable`, for resources with anti-affinity. Each key is a resource
+            class without `apart`.
         load: The total weight of each node's settled assignments; nodes without any are omitted.
-        moving: For each lot without `apart`, the number of assignments that are being released and have no target yet.
+        moving: For each resource class without `apart`, the number of assignments that are being released and have no
+            target yet.
         waiting: The assignments that wait for a holder, by requirements, then by ticket.
         statuses: The number of assignments with each status; zeros are omitted. Any thread may copy it.
         failing: The held resources that are retrying, failed or stuck. Any thread may copy it.
@@ -57,20 +59,21 @@ class Index:
         groups: For each group, how many handles each node may have for its resources; nodes without any are left out.
         permits: For each group, how many of its connections are granted.
         permits_at: The same for each (group, node).
-        companions: The anti-affinity groups and their locations.
+        anti_affinity_peers: The anti-affinity groups and their locations.
         placeable: Finds the requirements in `waiting` that some node meets; see `Candidates.placeable`.
-        misplaced: Finds the (node, lot) in `settled` whose requirements the node doesn't meet; see `rebalance`.
+        misplaced: Finds the (node, resource class) in `settled` whose requirements the node doesn't meet; see
+            `rebalance`.
         touched: Groups whose counts in `groups` may have changed. The reader clears it.
     """
 
     def __init__(self) -> None:
         self.handles: dict[Incarnation, Queue[Assignment]] = {}
-        self.settled: dict[str, dict[Lot, Queue[str]]] = {}
-        self.movable: dict[str, dict[Lot, int]] = {}
-        self.pools: dict[str, dict[Lot, Queue[str]]] = {}
-        self.movable_pools: dict[str, dict[Lot, int]] = {}
+        self.settled: dict[str, dict[ResourceClass, Queue[str]]] = {}
+        self.movable: dict[str, dict[ResourceClass, int]] = {}
+        self.pools: dict[str, dict[ResourceClass, Queue[str]]] = {}
+        self.movable_pools: dict[str, dict[ResourceClass, int]] = {}
         self.load: dict[str, int] = {}
-        self.moving: dict[Lot, int] = {}
+        self.moving: dict[ResourceClass, int] = {}
         self.waiting: dict[Requirements, Queue[Assignment]] = {}
         self.statuses: dict[Status, int] = {}
         self.failing: set[str] = set()
@@ -79,30 +82,38 @@ class Index:
         self.permits: dict[str, int] = {}
         self.permits_at: dict[tuple[str, str], int] = {}
         self.touched: dict[str, None] = {}
-        self.companions = AntiAffinity()
+        self.anti_affinity_peers = AntiAffinity()
         self.placeable: CachedFilter[Requirements] = CachedFilter()
-        self.misplaced: CachedFilter[tuple[str, Lot]] = CachedFilter()
+        self.misplaced: CachedFilter[tuple[str, ResourceClass]] = CachedFilter()
 
     @property
     def numbers_count(self) -> int:
         """The number of tokens and tickets. Each belongs to one holder or one waiting assignment."""
         return sum(map(len, self.waiting.values())) + sum(map(len, self.handles.values()))
 
-    def lines(self, node: str) -> list[tuple[Lot, Queue[str]]]:
-        """Return the queues of resources settled on *node*, one per lot or pool."""
-        lots = [(lot, queue) for lot, queue in self.settled.get(node, {}).items() if not lot[1].apart]
-        return [*lots, *self.pools.get(node, {}).items()]
+    def lines(self, node: str) -> list[tuple[ResourceClass, Queue[str]]]:
+        """Return the queues of resources settled on *node*, one per resource class or pool."""
+        classes = [
+            (resource_class, queue)
+            for resource_class, queue in self.settled.get(node, {}).items()
+            if not resource_class[1].apart
+        ]
+        return [*classes, *self.pools.get(node, {}).items()]
 
-    def movable_lines(self, node: str) -> list[tuple[Lot, Queue[str], bool]]:
+    def movable_lines(self, node: str) -> list[tuple[ResourceClass, Queue[str], bool]]:
         """Return the `lines` that contain movable resources, each with a flag for whether it is a pool."""
-        lots = [(lot, self.settled[node][lot], False) for lot in self.movable.get(node, ()) if not lot[1].apart]
-        return [*lots, *((pool, self.pools[node][pool], True) for pool in self.movable_pools.get(node, ()))]
+        classes = [
+            (resource_class, self.settled[node][resource_class], False)
+            for resource_class in self.movable.get(node, ())
+            if not resource_class[1].apart
+        ]
+        return [*classes, *((pool, self.pools[node][pool], True) for pool in self.movable_pools.get(node, ()))]
 
-    def newest_first(self, lines: Iterable[tuple[Lot, Queue[str]]]) -> Iterator[str]:
+    def newest_first(self, lines: Iterable[tuple[ResourceClass, Queue[str]]]) -> Iterator[str]:
         """Yield the resources of *lines*, lightest first, breaking ties by newest token."""
         by_weight: defaultdict[int, list[Queue[str]]] = defaultdict(list)
-        for lot, queue in lines:
-            by_weight[lot[0]].append(queue)
+        for resource_class, queue in lines:
+            by_weight[resource_class[0]].append(queue)
         for _, queues in sorted(by_weight.items(), key=_number):
             if len(queues) == 1:
                 yield from queues[0].newest_first()
@@ -128,13 +139,13 @@ class Index:
         self._count_status(old, new)
         if old is not None and new is not None and _have_same_holders(old, new):
             self._put_handles(new)
-            self._update_lots(old, new, needs)
+            self._update_classes(old, new, needs)
             return
         self._update_handles(old, new)
         if old is None and new is not None:
             self._enter(new, settled_on(new), (new.weight, needs))
         else:
-            self._update_lots(old, new, needs)
+            self._update_classes(old, new, needs)
 
         # Most assignments have no group.
         if old is not None and _affects_group(old):
@@ -144,11 +155,11 @@ class Index:
 
     def reindex(self, assignment: Assignment, before: Requirements, needs: Requirements) -> None:
         """Reindex *assignment* after its requirements changed from *before* to *needs*."""
-        self._update_lots(assignment, None, before)
-        self._update_lots(None, assignment, needs)
+        self._update_classes(assignment, None, before)
+        self._update_classes(None, assignment, needs)
 
     def queues(self) -> list[Queue[Assignment] | Queue[str]]:
-        settled = [queue for lots in (*self.settled.values(), *self.pools.values()) for queue in lots.values()]
+        settled = [queue for classes in (*self.settled.values(), *self.pools.values()) for queue in classes.values()]
         return [*self.waiting.values(), *self.handles.values(), *settled]
 
     def ended(self, incarnation: Incarnation) -> None:
@@ -218,7 +229,7 @@ class Index:
                 _count(self.permits, holder.permit, difference)
                 _count(self.permits_at, (holder.permit, holder.node), difference)
 
-    def _update_lots(self, old: Assignment | None, new: Assignment | None, needs: Requirements) -> None:
+    def _update_classes(self, old: Assignment | None, new: Assignment | None, needs: Requirements) -> None:
         left = settled_on(old) if old is not None else None
         taken = settled_on(new) if new is not None else None
         stays = left is not None and taken is not None and left.token == taken.token
@@ -231,52 +242,52 @@ class Index:
             assert taken is not None
             self._count_movable(taken.node, (new.weight, needs), +1 if is_movable(new) else -1)
 
-    def _leave(self, assignment: Assignment, settled: Holder | None, lot: Lot) -> None:
+    def _leave(self, assignment: Assignment, settled: Holder | None, resource_class: ResourceClass) -> None:
         if settled is not None:
             node = settled.node
-            lots = self.settled[node]
-            if _drop(lots, lot, settled.token):
-                self.misplaced.drop((node, lot))
-            if not lots:
+            classes = self.settled[node]
+            if _drop(classes, resource_class, settled.token):
+                self.misplaced.drop((node, resource_class))
+            if not classes:
                 del self.settled[node]
             _count(self.load, node, -assignment.weight)
-            if lot[1].apart:
-                self.companions.count(lot[1].apart, node, -1)
-                _drop(self.pools[node], _pool_of(lot), settled.token)
+            if resource_class[1].apart:
+                self.anti_affinity_peers.count(resource_class[1].apart, node, -1)
+                _drop(self.pools[node], _pool_of(resource_class), settled.token)
                 if not self.pools[node]:
                     del self.pools[node]
             if is_movable(assignment):
-                self._count_movable(node, lot, -1)
+                self._count_movable(node, resource_class, -1)
         elif assignment.phase is _WAITING:
-            if _drop(self.waiting, lot[1], assignment.ticket):
-                self.placeable.drop(lot[1])
+            if _drop(self.waiting, resource_class[1], assignment.ticket):
+                self.placeable.drop(resource_class[1])
         elif assignment.phase is _RELEASING:
-            _count(self.moving, _pool_of(lot), -1)
+            _count(self.moving, _pool_of(resource_class), -1)
 
-    def _enter(self, assignment: Assignment, settled: Holder | None, lot: Lot) -> None:
+    def _enter(self, assignment: Assignment, settled: Holder | None, resource_class: ResourceClass) -> None:
         if settled is not None:
             node = settled.node
-            lots = self.settled.get(node)
-            if lots is None:
-                lots = self.settled[node] = {}
-            if _put(lots, lot, settled.token, assignment.resource):
-                self.misplaced.record((node, lot))
+            classes = self.settled.get(node)
+            if classes is None:
+                classes = self.settled[node] = {}
+            if _put(classes, resource_class, settled.token, assignment.resource):
+                self.misplaced.record((node, resource_class))
             _count(self.load, node, +assignment.weight)
-            if lot[1].apart:
-                self.companions.count(lot[1].apart, node, +1)
-                _put(self.pools.setdefault(node, {}), _pool_of(lot), settled.token, assignment.resource)
+            if resource_class[1].apart:
+                self.anti_affinity_peers.count(resource_class[1].apart, node, +1)
+                _put(self.pools.setdefault(node, {}), _pool_of(resource_class), settled.token, assignment.resource)
             if is_movable(assignment):
-                self._count_movable(node, lot, +1)
+                self._count_movable(node, resource_class, +1)
         elif assignment.phase is _WAITING:
-            if _put(self.waiting, lot[1], assignment.ticket, assignment):
-                self.placeable.record(lot[1])
+            if _put(self.waiting, resource_class[1], assignment.ticket, assignment):
+                self.placeable.record(resource_class[1])
         elif assignment.phase is _RELEASING:
-            _count(self.moving, _pool_of(lot), +1)
+            _count(self.moving, _pool_of(resource_class), +1)
 
-    def _count_movable(self, node: str, lot: Lot, difference: int) -> None:
-        _count_at(self.movable, node, lot, difference)
-        if lot[1].apart:
-            _count_at(self.movable_pools, node, _pool_of(lot), difference)
+    def _count_movable(self, node: str, resource_class: ResourceClass, difference: int) -> None:
+        _count_at(self.movable, node, resource_class, difference)
+        if resource_class[1].apart:
+            _count_at(self.movable_pools, node, _pool_of(resource_class), difference)
 
 
 def _status(assignment: Assignment) -> Status:
@@ -342,8 +353,8 @@ def _affects_group(assignment: Assignment) -> bool:
     return assignment.holder is not None and assignment.holder.permit != ""
 
 
-def _pool_of(lot: Lot) -> Lot:
-    return (lot[0], replace(lot[1], apart="")) if lot[1].apart else lot
+def _pool_of(resource_class: ResourceClass) -> ResourceClass:
+    return (resource_class[0], replace(resource_class[1], apart="")) if resource_class[1].apart else resource_class
 
 
 def _number(item: tuple[int, object]) -> int:
@@ -378,12 +389,14 @@ def _count(counts: dict[K, int], key: K, difference: int) -> None:
         del counts[key]
 
 
-def _count_at(nodes: dict[str, dict[Lot, int]], node: str, lot: Lot, difference: int) -> None:
-    lots = nodes.get(node)
-    if lots is None:
-        lots = nodes[node] = {}
-    _count(lots, lot, difference)
-    if not lots:
+def _count_at(
+    nodes: dict[str, dict[ResourceClass, int]], node: str, resource_class: ResourceClass, difference: int
+) -> None:
+    classes = nodes.get(node)
+    if classes is None:
+        classes = nodes[node] = {}
+    _count(classes, resource_class, difference)
+    if not classes:
         del nodes[node]
 
 

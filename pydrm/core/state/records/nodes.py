@@ -50,7 +50,7 @@ class Node(msgspec.Struct, frozen=True, gc=False, array_like=True):
     role: Role = Role.VOTER
 
     @property
-    def lives(self) -> bool:
+    def is_alive(self) -> bool:
         """Whether the lease is still active. Only then may the node hold resources."""
         return self.state is not NodeState.LEFT
 

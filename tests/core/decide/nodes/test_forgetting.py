@@ -47,7 +47,7 @@ def test_a_worker_that_left_is_forgotten_with_its_watermarks_and_can_come_back()
     assert "w1" not in built.state.nodes
     assert all(node != "w1" for node, _ in built.state.watermarks)
     come(built, "w1")
-    assert built.state.nodes["w1"].lives
+    assert built.state.nodes["w1"].is_alive
 
 
 def test_a_forgotten_process_cannot_act_any_more():
@@ -105,6 +105,6 @@ def test_most_recently_departed_workers_are_kept(protocol: int):
 
     come(built, "new")
 
-    left = [name for name, node in built.state.nodes.items() if not node.lives]
+    left = [name for name, node in built.state.nodes.items() if not node.is_alive]
     assert left == (names[-LEFT_KEPT:] if protocol >= 2 else names)
     assert all(voter.name in built.state.nodes for voter in VOTERS)

@@ -130,12 +130,12 @@ def test_flapping_node_is_used_when_all_others_are_full():
 def test_resources_blocked_by_full_nodes_are_not_rescanned_on_each_command(monkeypatch: pytest.MonkeyPatch):
     built = limited(3, per_node=20)
     built.apply(add(*numbered(60), group="g"))
-    looked_at: list[str] = []
+    checked_at: list[str] = []
     newest_first = Queue.newest_first
 
     def counted(queue: Queue[str]) -> Iterator[str]:
         for item in newest_first(queue):
-            looked_at.append(item)
+            checked_at.append(item)
             yield item
 
     monkeypatch.setattr(Queue, "newest_first", counted)
@@ -143,7 +143,7 @@ def test_resources_blocked_by_full_nodes_are_not_rescanned_on_each_command(monke
     built.do(Cordon("c", drains=True))
 
     assert built.loads() == {"a": 20, "b": 20, "c": 20}
-    assert looked_at == []
+    assert checked_at == []
     assert not goes_on(built.state, "c")
     built.do(SetBudget("g", connections_per_node=25))
     built.settle()

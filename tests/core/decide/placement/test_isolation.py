@@ -82,7 +82,7 @@ def test_repeat_suspect_waits_while_quorum_depends_on_its_holder():
     )
     built.settle()
     assert built.counts() == [5, 4]
-    built.start(*[name for name in "abc" if not built.state.nodes[name].lives])
+    built.start(*[name for name in "abc" if not built.state.nodes[name].is_alive])
     assert built.holder("deadly")
 
 

@@ -128,10 +128,10 @@ def test_updated_resource_is_placed_before_new_ones_in_the_same_command():
 # --- either way the same ---------------------------------------------------------------------------------------------
 
 
-def wait(state: State, draft: Draft, newcomers: Sequence[Assignment]) -> None:
+def wait(state: State, draft: Draft, new_resources: Sequence[Assignment]) -> None:
     """In place of `admit`: leave everything to placement."""
-    for newcomer in newcomers:
-        draft.change(newcomer, Cause.ADDED)
+    for new_resource in new_resources:
+        draft.change(new_resource, Cause.ADDED)
 
 
 def apply_in_two_steps(state: State, request: Request) -> Outcome:

@@ -7,7 +7,7 @@ import pytest
 
 from pydrm.core.commands.nodes import Describe
 from pydrm.core.commands.resources import AddResources, Move, RemoveResources
-from pydrm.core.decide.placement.rebalance import is_even
+from pydrm.core.decide.placement.rebalance import is_balanced
 from pydrm.core.state.records.definitions import Definition
 from tests.core.build import numbered
 from tests.core.timed_cluster import timed_cluster
@@ -53,7 +53,7 @@ def test_sources_stay_despite_load_and_anti_affinity_but_can_be_moved_manually()
 
     machine.start("b")
     machine.even()
-    assert (machine.loads(), is_even(machine.state)) == ({"a": 4, "b": 0}, True)
+    assert (machine.loads(), is_balanced(machine.state)) == ({"a": 4, "b": 0}, True)
 
     machine.do(Move("r0000", "b"))
     machine.settle()

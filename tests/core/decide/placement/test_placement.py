@@ -19,7 +19,7 @@ from pydrm.core.decide.placement.placement import unfinished
 from pydrm.core.decide.placement.rebalance import held
 from pydrm.core.machine import apply
 from pydrm.core.state.changes import AssignmentChanged, Cause
-from pydrm.core.state.indexes.assignments import Lot, is_movable
+from pydrm.core.state.indexes.assignments import ResourceClass, is_movable
 from pydrm.core.state.records.assignments import Assignment, Condition
 from pydrm.core.state.state import State
 from pydrm.core.tables.queue import Queue
@@ -387,19 +387,19 @@ def test_command_does_not_rescan_unmovable_resources(monkeypatch: pytest.MonkeyP
         machine.release(resource)
         machine.apply(EndQuarantine(resource, machine.state.quarantined[resource]))
     machine.join("b")
-    looked_at = []
+    checked_at = []
     newest_first = Queue.newest_first
 
     def counted(queue: Queue[Assignment]) -> Iterator[Assignment]:
         for assignment in newest_first(queue):
-            looked_at.append(assignment.resource)
+            checked_at.append(assignment.resource)
             yield assignment
 
     monkeypatch.setattr(Queue, "newest_first", counted)
     machine.apply(PauseResources(("there is none",)))
 
     assert machine.loads() == {"b": 0, "c": 100}
-    assert looked_at == []
+    assert checked_at == []
 
 
 class LooksThroughAll(evening_out._Movable):
@@ -407,7 +407,7 @@ class LooksThroughAll(evening_out._Movable):
 
     def __init__(self, state: State, draft: Draft, node: str, candidates: Candidates) -> None:
         super().__init__(state, draft, node, candidates)
-        lines: dict[int, list[tuple[Lot, Queue[str]]]] = {}
+        lines: dict[int, list[tuple[ResourceClass, Queue[str]]]] = {}
         for line in state.index.lines(node):
             lines.setdefault(line[0][0], []).append(line)
         self._queues = {

@@ -228,7 +228,7 @@ def test_queries_are_safe_during_a_join_and_a_limit_change(
 
         return answered
 
-    monkeypatch.setattr(Node, "lives", property(written(Node.lives.fget)))
+    monkeypatch.setattr(Node, "is_alive", property(written(Node.is_alive.fget)))
     monkeypatch.setattr(Candidates, "room", written(Candidates.room))
 
     ask(state)

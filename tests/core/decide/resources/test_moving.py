@@ -23,7 +23,7 @@ def moved(resource: str = "r0000", node: str = "b", *, resources: int = 9) -> Ti
     return built
 
 
-def why_not(built: TimedCluster, resource: str, node: str) -> tuple[Reason, str]:
+def move_blocker(built: TimedCluster, resource: str, node: str) -> tuple[Reason, str]:
     response = built.do(Move(resource, node))
     assert isinstance(response, Rejected)
     return response.reason, response.detail
@@ -108,11 +108,11 @@ def test_rejected_move_gives_the_reason():
     built.resign("b") if taken_from != "b" else built.resign("a")
     stopped = "b" if taken_from != "b" else "a"
 
-    assert why_not(built, "rx", "a") == (Reason.NOT_FOUND, "there is no resource 'rx'")
-    assert why_not(built, "r0000", "x")[0] is Reason.NOT_FOUND
-    assert why_not(built, "r0000", "c")[1] == "c cannot hold r0000: it is cordoned; to end that: pydrm uncordon c"
-    assert why_not(built, "r0001", "a")[1] == "r0001 is paused; first: pydrm resume r0001"
-    assert "it does not run, or stops" in why_not(built, "r0002", stopped)[1]
+    assert move_blocker(built, "rx", "a") == (Reason.NOT_FOUND, "there is no resource 'rx'")
+    assert move_blocker(built, "r0000", "x")[0] is Reason.NOT_FOUND
+    assert move_blocker(built, "r0000", "c")[1] == "c cannot hold r0000: it is cordoned; to end that: pydrm uncordon c"
+    assert move_blocker(built, "r0001", "a")[1] == "r0001 is paused; first: pydrm resume r0001"
+    assert "it does not run, or stops" in move_blocker(built, "r0002", stopped)[1]
 
 
 @pytest.mark.parametrize("phase", ["opening", "releasing"])
@@ -121,7 +121,7 @@ def test_resource_cannot_be_moved_during_a_move(phase: str):
     if phase == "releasing":
         built.open_target("r0000")
 
-    assert why_not(built, "r0000", "c") == (Reason.STALE, "r0000 is on its way from a to another node already")
+    assert move_blocker(built, "r0000", "c") == (Reason.STALE, "r0000 is on its way from a to another node already")
 
 
 def test_move_to_the_current_holder_pins_the_resource():

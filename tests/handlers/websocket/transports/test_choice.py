@@ -250,11 +250,11 @@ def test_a_certificate_for_another_name_is_refused(tmp_path: Path) -> None:
 @each_transport
 def test_connection_lost_before_the_handshake_response_fails() -> None:
     async def scenario() -> None:
-        async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        async def close_after_flush(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             await reader.readuntil(b"\r\n\r\n")
             writer.close()
 
-        async with await asyncio.start_server(hang_up, "127.0.0.1", 0) as listening:
+        async with await asyncio.start_server(close_after_flush, "127.0.0.1", 0) as listening:
             port = listening.sockets[0].getsockname()[1]
             held = Held(kind(), resource(f"ws://127.0.0.1:{port}/"))
             await until(lambda: held.handle.condition is Condition.RETRYING)
