@@ -102,7 +102,7 @@ def test_opens_after_a_usable_response_and_polls_every_interval() -> None:
             began_s = time.monotonic()
             held = Held(inbox.kind, resource(at, interval=0.2), token=17)
             await held.until_open()
-            await until(lambda: len(at.asked) == 5)
+            await until(lambda: len(at.asked) >= 5)
             await held.release()
 
             assert held.conditions == [Condition.OPEN]
@@ -335,7 +335,7 @@ def test_next_holder_keeps_the_schedule_and_is_open_until_the_first_poll() -> No
             held = Held(inbox.kind, subject, checkpoint=position(subject, due_in_s=1.5))
             await held.until_open()
             assert at.asked == []
-            await until(lambda: len(at.asked) == 1)
+            await until(lambda: len(at.asked) >= 1)
             await held.release()
 
             assert at.asked[0].at_s - began_s > 1.4
@@ -397,7 +397,7 @@ def test_the_next_due_time_is_saved_before_a_request_is_sent() -> None:
             subject = resource(at, interval=60)
             at.answer = says_late(30)
             held = Held(Inbox().kind, subject, checkpoint=position(subject))
-            await until(lambda: len(at.asked) == 1)
+            await until(lambda: len(at.asked) >= 1)
             await held.end_lease()
 
             assert 50 < noted(held)["due_s"] - time.time() < 70
@@ -433,7 +433,7 @@ def test_later_polls_use_the_watermark_instead_of_a_checkpoint(
             held = Held(Inbox().kind, resource(at, interval=0.5))
             await until(lambda: len(at.asked) == 1 and "seen" in noted(held))
             first = noted(held)
-            await until(lambda: len(at.asked) == 4)
+            await until(lambda: len(at.asked) >= 4)
 
             assert noted(held) == first
             assert first["interval_s"] == 0.5
@@ -497,7 +497,7 @@ def test_the_next_holder_knows_the_interval_that_a_dead_node_polled_at() -> None
             await held.until_open()
             assert at.asked == []
 
-            await until(lambda: len(at.asked) == 1)
+            await until(lambda: len(at.asked) >= 1)
             await held.release()
 
     run_scenario(scenario)
@@ -511,7 +511,7 @@ def test_next_holder_immediately_runs_polls_that_a_dead_node_missed() -> None:
             subject = resource(at, interval=60)
             checkpoint = position(subject, due_in_s=-1.0, interval_s=60.0)
             held = Held(Inbox().kind, subject, checkpoint=checkpoint, watermark_us=int((time.time() - 2.0) * 1e6))
-            await until(lambda: len(at.asked) == 1)
+            await until(lambda: len(at.asked) >= 1)
             await held.release()
 
             assert 50 < noted(held)["due_s"] - time.time() < 70
@@ -529,7 +529,7 @@ def test_irregular_polls_are_saved_individually(fields: dict[str, Any], monkeypa
             if "max_age" in fields:
                 at.answer = says(b"fresh", Cache_Control="max-age=1")
             held = Held(Inbox().kind, resource(at, interval=0.5, **{k: v for k, v in fields.items() if k != "max_age"}))
-            await until(lambda: len(at.asked) == 3)
+            await until(lambda: len(at.asked) >= 3)
             await held.release()
 
             assert held.raised == []
@@ -581,12 +581,12 @@ def test_short_interval_saves_only_changes_and_resumes_by_phase() -> None:
             await until(lambda: len(at.asked) == 1 and former.checkpoint is not None)
             first = former.checkpoint
             # It takes some polls to come from where a new resource begins to its phase.
-            await until(lambda: len(at.asked) == 8)
+            await until(lambda: len(at.asked) >= 8)
             last = former.checkpoint  # a release during a poll saves its position
             await former.release()
             clock = inbox.kind._clock = RecordingClock()
             following = Held(inbox.kind, subject, token=18, checkpoint=former.checkpoint)
-            await until(lambda: len(at.asked) == 10)
+            await until(lambda: len(at.asked) >= 10)
             await following.release()
 
             assert last == first
@@ -614,7 +614,7 @@ def test_a_holder_whose_clock_is_behind_waits_no_longer_than_was_saved() -> None
             digest = PollPlan.of(FieldReader.of(subject)).digest
             noted = PollPosition(digest, time.time() + 7200, 0.1, seen="0" * 32)
             held = Held(Inbox().kind, subject, checkpoint=encode_checkpoint(noted.to_json()))
-            await until(lambda: len(at.asked) == 1)
+            await until(lambda: len(at.asked) >= 1)
             await held.release()
 
     run_scenario(scenario)
@@ -628,7 +628,7 @@ def test_fresh_response_is_not_polled_again() -> None:
         async with site() as at:
             at.answer = says(b"one", Cache_Control="public, max-age=3", Age="2")
             held = Held(Inbox().kind, resource(at))
-            await until(lambda: len(at.asked) == 2)
+            await until(lambda: len(at.asked) >= 2)
             await held.release()
 
             assert at.gaps_s[0] > 0.95
@@ -648,7 +648,7 @@ def test_every_cache_control_header_is_honoured() -> None:
 
             at.answer = reply
             held = Held(Inbox().kind, resource(at))
-            await until(lambda: len(at.asked) == 3)
+            await until(lambda: len(at.asked) >= 3)
             await held.release()
 
     run_scenario(scenario)
@@ -659,7 +659,7 @@ def test_post_response_is_never_fresh() -> None:
         async with site() as at:
             at.answer = says(b"one", Cache_Control="max-age=60")
             held = Held(Inbox().kind, resource(at, method="POST"))
-            await until(lambda: len(at.asked) == 3)
+            await until(lambda: len(at.asked) >= 3)
             await held.release()
 
     run_scenario(scenario)
@@ -671,7 +671,7 @@ def test_max_age_can_be_capped(fields: dict[str, Any]) -> None:
         async with site() as at:
             at.answer = says(b"one", Cache_Control="max-age=31536000")
             held = Held(Inbox().kind, resource(at, **fields))
-            await until(lambda: len(at.asked) == 3)
+            await until(lambda: len(at.asked) >= 3)
             await held.release()
 
     run_scenario(scenario)
@@ -975,7 +975,7 @@ def test_request_in_flight_is_cancelled_when_the_hold_ends() -> None:
             inbox = Inbox()
             at.answer = says_late(30)
             held = Held(inbox.kind, resource(at))
-            await until(lambda: len(at.asked) == 1)
+            await until(lambda: len(at.asked) >= 1)
             began_s = time.monotonic()
             await held.release()
 
