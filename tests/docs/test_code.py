@@ -53,3 +53,15 @@ def test_a_configuration_on_a_page_can_be_used(tmp_path: Path, block: Block) -> 
     if "discover" in settings.get("pydrm", {}):
         missing.discard("data_dir")
     Config.load(path, {f"PYDRM_{name.upper()}": own[name] for name in missing})
+
+
+def test_python_examples_fit_their_box() -> None:
+    """The site shows 88 characters without scrolling."""
+    too_long = [
+        f"{block.page}:{number}"
+        for block in blocks("python")
+        for number, line in enumerate(block.code.splitlines(), block.line)
+        if len(line) > 88
+    ]
+
+    assert too_long == []
