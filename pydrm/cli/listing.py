@@ -12,7 +12,6 @@ from collections.abc import Callable
 from pydrm.cli.client import client_of
 from pydrm.cli.exits import Exit, Failed
 from pydrm.client.client import Client
-from pydrm.core.protocol_history import Since
 from pydrm.errors import DrmError
 from pydrm.text.escaping import one_line
 
@@ -80,7 +79,7 @@ def warn_without_quorum(client: Client) -> None:
     """Print a warning to stderr if the node's state may be out of date."""
     with contextlib.suppress(DrmError):
         seen = client.status()
-        if seen.get("problem") and not seen.get("protocol", {"in_force": Since.FIRST_RELEASE})["in_force"]:
+        if seen.get("problem") and not seen.get("protocol", {"in_force": 1})["in_force"]:
             print(f"node {seen['node']} has no state yet: {one_line(seen['problem'])}", file=sys.stderr, flush=True)
         elif not (seen["has_majority"] and seen["lease"]["valid"]):
             print(f"no quorum: showing the last state known to node {seen['node']}", file=sys.stderr, flush=True)

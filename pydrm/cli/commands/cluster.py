@@ -12,7 +12,6 @@ from pydrm.cli.listing import listed
 from pydrm.cli.options import add_client_options
 from pydrm.cli.output.results import print_json
 from pydrm.cli.output.tables import print_table
-from pydrm.core.protocol_history import Since
 from pydrm.text.escaping import one_line
 
 
@@ -75,7 +74,7 @@ def run_upgrade(arguments: argparse.Namespace) -> Exit:
 
 def _show_upgrade(arguments: argparse.Namespace, seen: Mapping[str, Any]) -> None:
     # Nodes running 0.1.0 do not report the protocol.
-    protocol = seen.get("protocol", {"in_force": Since.FIRST_RELEASE, "newest": Since.FIRST_RELEASE, "waits_for": ""})
+    protocol = seen.get("protocol", {"in_force": 1, "newest": 1, "waits_for": ""})
     if arguments.json:
         print_json(protocol)
         return

@@ -34,7 +34,6 @@ from pydrm.cli.options import add_client_options
 from pydrm.cli.output.results import print_json
 from pydrm.cli.output.screen import show_until_quit, truncate, width_of
 from pydrm.client.client import Client
-from pydrm.core.protocol_history import Since
 from pydrm.errors import DrmError
 from pydrm.text.escaping import one_line
 from pydrm.text.plural import counted
@@ -200,7 +199,7 @@ def _lines(overview: _Overview, width: int, height: int) -> list[str]:
 
 def _health(status: ClusterStatus) -> str:
     if not status["has_majority"]:
-        if not status.get("protocol", {"in_force": Since.FIRST_RELEASE})["in_force"]:
+        if not status.get("protocol", {"in_force": 1})["in_force"]:
             return f"{status['cluster']}: NOT FORMED; node {status['node']} has not joined a cluster yet"
         return f"{status['cluster']}: NO QUORUM; showing the last state known to node {status['node']}"
     # Earlier releases don't report the health.
