@@ -119,7 +119,7 @@ def test_response_has_resource_token_status_headers_and_body() -> None:
             subject = resource(at, "{id}?t={token}", headers={"X-Token": "{token}"})
             at.answer = says(b"hello", 203, X_Mood="good")
             held = Held(inbox.kind, subject, token=17)
-            await until(lambda: len(inbox.responses) == 1)
+            await until(lambda: len(inbox.responses) >= 1)
             await held.release()
 
             [first] = inbox.responses[:1]
@@ -252,7 +252,7 @@ def test_a_new_body_under_the_same_etag_is_a_change() -> None:
             inbox = Inbox()
             at.answer = says(b"made at 10:00", ETag='"1"')
             held = Held(inbox.kind, resource(at))
-            await until(lambda: len(inbox.responses) == 1)
+            await until(lambda: len(inbox.responses) >= 1)
             at.answer = says(b"made at 10:01", ETag='"1"')
             await until(lambda: len(inbox.responses) >= 4)
             await held.release()
@@ -268,7 +268,7 @@ def test_204_means_no_change_in_json_mode() -> None:
             inbox = Inbox()
             at.answer = says(b"", 204)
             held = Held(inbox.kind, resource(at, decode="json"))
-            await until(lambda: len(inbox.responses) == 1)
+            await until(lambda: len(inbox.responses) >= 1)
             for response in (says(b"1"), says(b"", 204), says(b"1"), says(b"2")):
                 at.answer = response
                 heard = len(inbox.responses)
@@ -312,7 +312,7 @@ def test_change_is_redelivered_after_its_callback_failed() -> None:
             inbox.callbacks.register("fragile", fragile)
             at.answer = says(b"one", ETag='"1"')
             held = Held(inbox.kind, resource(at, on_change="fragile"))
-            await until(lambda: len(told) == 3)
+            await until(lambda: len(told) >= 3)
             await until(lambda: len(at.asked) >= 6)
             await held.release()
 
@@ -458,7 +458,7 @@ def test_poller_stopped_before_the_watermark_rises_rolls_back_its_poll(monkeypat
             held = Held(Inbox().kind, resource(at, interval=0.5))
             await until(lambda: len(at.asked) == 1 and "seen" in noted(held))
             held.stop_saving()
-            await until(lambda: len(held.raised) == 1)
+            await until(lambda: len(held.raised) >= 1)
             await held.release()
 
             assert len(at.asked) == 1

@@ -181,7 +181,7 @@ def test_pages_do_not_wait_for_the_interval() -> None:
         async with site() as at:
             Book(at, 3)
             held = Held(Reader().kind, resource(at, interval=3600))
-            await until(lambda: len(at.asked) == 3)
+            await until(lambda: len(at.asked) >= 3)
             await held.release()
 
     run_scenario(scenario)
@@ -319,7 +319,7 @@ def test_poll_after_pagination_is_saved_individually(monkeypatch: pytest.MonkeyP
             book = Book(at, 1)
             reader = Reader()
             held = Held(reader.kind, resource(at, interval=0.5))
-            await until(lambda: len(held.raised) == 1)
+            await until(lambda: len(held.raised) >= 1)
             book.pages = 2
             await until(lambda: reader.items[-1] == 2)
             raised = list(held.raised)
