@@ -10,8 +10,8 @@ Decides when a resource begins and stops failing, so that the cluster can say si
     Rule 5.  If it has been failing while open, it must also receive a message or stay open for `SOON_S`. A new holder
              of a job that always times out therefore doesn't reset the time.
 
-Handles whose resource isn't failing cost neither memory nor timers here. `core.decide.handles.record_streak` combines
-the reports of successive holders.
+Only failing resources have state and timers here. `core.decide.handles.record_streak` combines the reports of
+successive holders.
 """
 
 from __future__ import annotations

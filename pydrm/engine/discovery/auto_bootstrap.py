@@ -230,7 +230,7 @@ class AutoBootstrap:
         _log.error(message, spec.cluster_id, extra=event("cluster.founded"))
 
     def history_entry(self, state: State) -> NoteFounding | None:
-        """Return the command that records the bootstrap, while it is possible and has not been applied."""
+        """Return the command that adds the bootstrap to the history, or None if it is there or can't be added yet."""
         command, settings = self._unrecorded, state.settings
         # Until the recovery has ended, the state may have no current time.
         if command is None or settings is None or settings.recovering or not supports(settings, NoteFounding):

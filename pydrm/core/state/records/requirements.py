@@ -102,7 +102,7 @@ def requirements_of(definition: Definition) -> Requirements:
 
 
 def without_hook_requirements(needs: Requirements) -> Requirements:
-    """Return *needs* as nodes before `Since.HOOK_REQUIREMENTS` read them from the same definition."""
+    """Return *needs* without the requirements that were added in `Since.HOOK_REQUIREMENTS`, as on older nodes."""
     if needs.kind == "http_stream":
         return replace(needs, callbacks=(), hooks=())
     return replace(needs, request_hook="") if needs.request_hook else needs
