@@ -209,7 +209,6 @@ class Policy:
     Attributes:
         permanent, elsewhere, gone: The steps after `Permanent`, `Elsewhere` and 410 Gone.
         keeps_interval: Whether the request after a rejection or a rate limit waits for at least the interval.
-        counts_app: Whether failures in the application's code count.
         stays: Whether the resource must stay on its node after an attempt, however long it has been failing.
     """
 
@@ -217,15 +216,14 @@ class Policy:
     elsewhere: Step = Step.MOVE
     gone: Step = Step.STOP
     keeps_interval: bool = False
-    counts_app: bool = True
     stays: Callable[[FailedAttempt], bool] = lambda attempt: False
 
 
 HANDLER = Policy()
 POLL = Policy(gone=Step.WAIT, keeps_interval=True, stays=lambda attempt: attempt.retry_after_s == 0)
-WEBHOOK = Policy(Step.PAUSE, gone=Step.PAUSE, counts_app=False, stays=lambda attempt: not attempt.may_be_local)
+WEBHOOK = Policy(Step.PAUSE, gone=Step.PAUSE, stays=lambda attempt: not attempt.may_be_local)
 SOURCE = Policy(Step.WAIT, gone=Step.WAIT, keeps_interval=True, stays=lambda attempt: attempt.is_rejection)
-RETRIED_CALLBACK = Policy(Step.SKIP, elsewhere=Step.WAIT, counts_app=False, stays=lambda attempt: True)
+RETRIED_CALLBACK = Policy(Step.SKIP, elsewhere=Step.WAIT)
 
 
 @attrs.frozen
@@ -235,7 +233,7 @@ class Decision:
         min_s: The minimum wait before the next attempt.
         is_timed: Whether *min_s* was requested, and so replaces the backoff.
         not_before_s: The part of the wait that `reconnect` must not shorten; see `EarlyAttempts.postpone`.
-        counts: Whether the failure counts towards `give_up_after`, or towards a webhook's attempts.
+        counts: Whether the failure counts towards `give_up_after`.
         stays: The value for `Hold.stays`.
     """
 
@@ -300,8 +298,7 @@ def decide(
             is_timed = not attempt.is_overload
             doubled_s = max(interval_s, DOUBLED_MIN_S) * 2.0 ** min(failures, 32)
             min_s = max(min_s, min(doubled_s, DOUBLED_MAX_S, max_s) if is_timed else 0.0)
-    counts = not is_timed and (policy.counts_app or not attempt.in_app)
-    return Decision(step, min_s, is_timed, retry_after_s, counts, is_timed or policy.stays(attempt))
+    return Decision(step, min_s, is_timed, retry_after_s, not is_timed, is_timed or policy.stays(attempt))
 
 
 def delay_of(error: BaseException) -> float | None:

@@ -107,7 +107,7 @@ class RetrySchedule:
         self._count_early_failure(status, error, decision, hold)
         if decision.step is Step.REOPEN:
             return self._reconnects(status, cause, attempt.wait_s), None
-        status.invalid_field_hint(attempt)
+        status.record_fault(attempt)
         if decision.step is Step.STOP:
             self.stop_timer()
             status.report_failure(Condition.FAILED, cause)

@@ -158,7 +158,7 @@ class HandleStatus:
         """Set `fault` for the failure that is reported next, or clear it because a request has succeeded."""
         self._is_explained = attempt is not None
         if attempt is not None:
-            self.invalid_field_hint(attempt)
+            self.record_fault(attempt)
             return
         self.fault = None
         if self.stage is HandleStage.LIVE and self.condition is Condition.OPEN:
@@ -197,7 +197,7 @@ class HandleStatus:
         self.failing_s = failing_s
         self._on_give_up(self)
 
-    def invalid_field_hint(self, attempt: FailedAttempt) -> None:
+    def record_fault(self, attempt: FailedAttempt) -> None:
         """Set `fault` to that of *attempt*."""
         if attempt.brief and self.hold is not None:
             attempt = attrs.evolve(attempt, brief=self.hold.without_registered(attempt.brief))
