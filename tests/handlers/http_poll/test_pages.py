@@ -374,6 +374,18 @@ def test_lost_page_of_a_feed_returns_to_its_last_position(status: int) -> None:
     run_scenario(scenario)
 
 
+def test_unchanged_response_that_names_its_own_cursor_ends_the_poll() -> None:
+    async def scenario() -> None:
+        async with site() as at:
+            held = Held(Feed(at, {"": "end", "end": "end"}).kind, resource(at, interval=3600, max_pages=10))
+            await until(lambda: held.checkpoint and noted(held).get("target") and noted(held)["wait_s"])
+            await held.release()
+
+            assert cursors(at) == ["", "end", "end"]
+
+    run_scenario(scenario)
+
+
 def test_expired_position_of_a_feed_is_never_reset() -> None:
     async def scenario() -> None:
         async with site() as at:
