@@ -386,6 +386,24 @@ def test_unchanged_response_that_names_its_own_cursor_ends_the_poll() -> None:
     run_scenario(scenario)
 
 
+def test_feed_keeps_its_position_if_it_has_no_content_after_a_lost_page() -> None:
+    async def scenario() -> None:
+        async with site() as at:
+            feed = Feed(at, {"": "delta1", "delta1": "page2"})
+
+            async def response(request: web.Request) -> web.StreamResponse:
+                return web.Response(status=204) if "page2" in cursors(at)[:-1] else await feed.answer(request)
+
+            at.answer = response
+            held = Held(feed.kind, resource(at, interval=0.01))
+            await until(lambda: len(at.asked) >= 6)
+            await held.release()
+
+            assert cursors(at)[:6] == ["", "delta1", "page2", "delta1", "delta1", "delta1"]
+
+    run_scenario(scenario)
+
+
 def test_expired_position_of_a_feed_is_never_reset() -> None:
     async def scenario() -> None:
         async with site() as at:
