@@ -137,7 +137,9 @@ class AutoBootstrap:
             self._record_departures(pods)
         addresses = _addresses(expected(pods, mine), mine)
         self.may_join = self.may_join or mine in (*probed.listed, *addresses)
-        self.may_discard = not rival_members.keys().isdisjoint(addresses)
+        # A dual-stack replica responds at two addresses, and `rival_members` has only one of them.
+        rivals = {one.replica_id for one in rival_members.values()}
+        self.may_discard = any(probed.found[at].replica_id in rivals for at in addresses if at in probed.found)
         self._is_current = listed is not None
         self._needs_list = not has_leader or not (self.may_join or cluster_id)
         if has_leader or cluster_id != self._cluster_id:

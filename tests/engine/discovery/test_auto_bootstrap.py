@@ -6,12 +6,16 @@ import asyncio
 import errno
 import socket
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
+from msgspec.structs import replace
 
+from pydrm.core.state.records.settings import Voter
 from pydrm.engine.discovery import auto_bootstrap
 from pydrm.engine.discovery.auto_bootstrap import AutoBootstrap, check_port
-from pydrm.engine.discovery.pods import Port
+from pydrm.engine.discovery.pods import Pod, Port
+from pydrm.engine.discovery.probe_results import ProbeResults
 from pydrm.engine.links.frames import ReplicaStatus
 from tests.engine.loops import on_a_loop
 from tests.waiting import PATIENCE_S
@@ -78,3 +82,21 @@ def test_other_namespace_is_foreign(namespace: str, cluster_id: str, discover: s
     other = ReplicaStatus("orders", "b", "id-b", "voter", "10.0.0.2:7001", cluster_id=cluster_id, namespace=namespace)
 
     assert auto.is_foreign(other, "mine") == is_foreign
+
+
+@pytest.mark.parametrize("is_listed", [True, False])
+def test_state_is_discarded_only_for_a_listed_dual_stack_pod(*, is_listed: bool):
+    me = ReplicaStatus("orders", "a", "id-a", "voter", "127.0.0.1:7001", cluster_id="old", is_waiting=True)
+    rival = ReplicaStatus("orders", "b", "id-b", "voter", "127.0.0.2:7001", cluster_id="new", revision=1)
+    rival = replace(rival, has_quorum=True, leads=True, voters=(Voter("b", "id-b", rival.address),))
+    found = {me.address: me, rival.address: rival, "[::1]:7001": rival}
+    replica = AsyncMock(address=me.address, probe_all=AsyncMock(return_value=ProbeResults(tuple(found), found, {})))
+    pods = [Pod("a", "a", ("127.0.0.1",), has_started=True), Pod("b", "b", ("127.0.0.2", "::1"), has_started=True)]
+    lister = AsyncMock(return_value=pods if is_listed else pods[:1])
+    auto = AutoBootstrap(replica, lister, print, SimpleNamespace(now=lambda: 0.0), voters=3)
+
+    for _ in range(2):  # the first round only shows that the list is needed
+        asyncio.run(auto.search(has_quorum=False))
+
+    assert lister.await_count == 1
+    assert auto.may_discard == is_listed
