@@ -6,13 +6,14 @@ import contextlib
 import socket
 import threading
 from collections.abc import Iterator
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
 import pydrm
 from pydrm import Client, ClusterRefused, ConfigurationError, InvalidResource, Resource, Unavailable
-from pydrm.client.connection import HttpConnection, Unanswered
+from pydrm.client.connection import HttpConnection, HttpRequest, Unanswered
 from pydrm.results import AssignmentView, Delivered, FailedDelivery, Publication
 from tests.admin.fake_manager import FakeManager, failing, minority
 from tests.cli.served import served
@@ -279,3 +280,34 @@ def test_path_is_ignored_if_no_proxy_removes_it(path: str) -> None:
         Client(url + path).add(R1)
 
         assert Client(url + path).get("r1") == R1
+
+
+def test_path_is_ignored_with_a_read_only_token(tmp_path: Path) -> None:
+    (token := tmp_path / "token").write_text("read")
+    manager = FakeManager()
+    with served(manager, read_token_file=token) as url:
+        client = Client(url + "/admin", token_file=token)
+
+        assert client.status() == Client(url, token_file=token).status()
+        with pytest.raises(ConfigurationError, match="this token is read-only"):
+            client.add(R1)
+
+    assert not manager.kept
+
+
+def test_rejected_change_is_not_sent_outside_the_path_of_a_proxy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    exchange, prefixes = HttpConnection.exchange, set()
+
+    def through_proxy(self: HttpConnection, request: HttpRequest, **timeouts: float) -> tuple[int, bytes]:
+        prefixes.add(self._address.prefix)
+        self._address = self._address._replace(prefix="")
+        return exchange(self, request, **timeouts)
+
+    monkeypatch.setattr(HttpConnection, "exchange", through_proxy)
+    (token := tmp_path / "token").write_text("read")
+    with served(FakeManager(), read_token_file=token) as url, pytest.raises(ConfigurationError, match="is read-only"):
+        Client(url + "/drm", token_file=token).add(R1)
+
+    assert prefixes == {"/drm"}
