@@ -187,6 +187,9 @@ class SharedTempDir:
 
     def leave(self) -> None:
         """Stop using the directory, and delete it if no other process does."""
+        # The file first, so that a process that leaves at the same time and locks the directory can also lock the file.
+        for descriptor in reversed(self._users):
+            fcntl.flock(descriptor, fcntl.LOCK_UN)
         with contextlib.suppress(FileNotFoundError):
             # If somebody has deleted it, other processes may use a new one at the same path.
             if _lock_all(self._users) and os.path.samestat(os.fstat(self._users[0]), self.path.stat()):

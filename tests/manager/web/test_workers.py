@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import fcntl
+import itertools
 import os
 import shutil
 import sys
 import threading
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -15,6 +18,7 @@ from pydrm import ConfigurationError
 from pydrm.manager.web.workers import SharedTempDir, Workers
 from pydrm.system.unix_socket import connected, listening
 from tests.virtual_time import VirtualTime
+from tests.waiting import PATIENCE_S
 
 
 @pytest.fixture(autouse=True)
@@ -32,6 +36,46 @@ def test_directory_is_shared_and_removed_with_its_last_user():
 
     second.leave()
     assert not second.path.exists()
+
+
+@pytest.mark.parametrize("has_third_user", [False, True])
+@pytest.mark.parametrize(("first_calls", "second_calls"), list(itertools.product([1, 2, 3], [1, 2, 3, 4])))
+def test_users_leave_at_the_same_time(
+    first_calls: int, second_calls: int, monkeypatch: pytest.MonkeyPatch, *, has_third_user: bool
+):
+    """Each user pauses after that many calls of flock. Then the first one finishes, and then the second."""
+    first, second = SharedTempDir("x"), SharedTempDir("x")
+    third = SharedTempDir("x") if has_third_user else None
+    flock, paused, resumed = fcntl.flock, threading.Semaphore(0), [threading.Event(), threading.Event()]
+    calls_left = [first_calls, second_calls]
+
+    def flock_and_pause(descriptor: int, operation: int) -> None:
+        try:
+            flock(descriptor, operation)
+        finally:
+            number = threads.index(threading.current_thread())
+            calls_left[number] -= 1
+            if not calls_left[number]:
+                paused.release()
+                resumed[number].wait(PATIENCE_S)
+
+    def leave(user: SharedTempDir) -> None:
+        user.leave()
+        paused.release()
+
+    threads = [threading.Thread(target=leave, args=(user,)) for user in (first, second)]
+    with monkeypatch.context() as patch:
+        patch.setattr("pydrm.manager.web.workers.fcntl", SimpleNamespace(**vars(fcntl) | {"flock": flock_and_pause}))
+        for thread in threads:
+            thread.start()
+            assert paused.acquire(timeout=PATIENCE_S)
+        for thread, event in zip(threads, resumed, strict=True):
+            event.set()
+            thread.join(PATIENCE_S)
+
+    assert first.path.exists() == has_third_user
+    if third is not None:
+        third.leave()
 
 
 def test_crash_leftovers_are_removed(place: Path):
