@@ -168,6 +168,7 @@ class Pool(Executor):
         job: Job | None = None
         while True:
             finish = attempt(job.future, job.function) if job is not None else None
+            finished = job  # the finalizers of its arguments must not run under the lock
             # Before the caller resumes, so that its next job doesn't start another thread.
             with self._lock:
                 if job is not None:
@@ -180,6 +181,7 @@ class Pool(Executor):
                     self._idle.append(woken)
                 if exits or job is not None:
                     self._wake_for_ready()
+            del finished
             if finish is not None:
                 finish()
                 finish = None  # an idle thread must not keep the result alive

@@ -59,6 +59,22 @@ def test_thread_exits_after_shutdown() -> None:
     assert not thread.is_alive()
 
 
+def test_arguments_are_dropped_outside_the_lock() -> None:
+    """Otherwise a slow finalizer would block `submit`, and so the event loop."""
+    pool, submitted = Pool(1, "test"), threading.Event()
+    was_locked: list[bool] = []
+
+    class Argument:
+        def __del__(self) -> None:
+            was_locked.append(pool._lock.locked())
+
+    future = pool.submit(lambda _: submitted.wait(PATIENCE_S), Argument())
+    submitted.set()
+    future.result(PATIENCE_S)
+
+    assert was_locked == [False]
+
+
 def test_node_works_and_warns_once_while_the_default_executor_is_full(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
