@@ -2,8 +2,16 @@
 
 from __future__ import annotations
 
+import pytest
+from aiohttp import web
+
 from pydrm.agent.handles.failure import FailedAttempt
+from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.http_poll.circuit_breakers import FAILURES_MAX, OPEN_INITIAL_S, OPEN_MAX_S, CircuitBreakers
+from pydrm.testing.held import Held
+from tests.handlers.http_poll.test_kind import Inbox, run_scenario
+from tests.handlers.http_server import says, site
+from tests.waiting import until
 
 HOST = "http://x.example:80"
 
@@ -111,3 +119,27 @@ def test_resource_behind_an_open_circuit_shows_the_reason() -> None:
 
     assert circuits.failure(HOST, f"{HOST}/bad").cause == "HTTP status 500"
     assert circuits.failure(HOST, f"{HOST}/good").cause == ""
+
+
+@pytest.mark.parametrize(("scheme", "cause"), [("http", "HTTP status 500"), ("ftp", "the connection failed")])
+def test_open_circuit_does_not_show_the_redirect_target_of_another_poll(scheme: str, cause: str) -> None:
+    async def scenario() -> None:
+        async with site() as at, site() as private:
+            private.answer = says(b"", 500)
+
+            async def response(request: web.Request) -> web.StreamResponse:
+                return web.Response(status=302, headers={"Location": private.url.replace("http", scheme)})
+
+            at.answer, kind = response, Inbox().kind
+            fields = {"kind": "http_poll", "url": at.url, "interval": 0.01, "follow_redirects": True}
+            first = Held(kind, Resource("r1", **fields), token=1)
+            await until(lambda: "circuit breaker open" in first.handle.detail)
+            other = Held(kind, Resource("r2", **fields), token=2)
+            await until(lambda: any("circuit breaker open" in told[1] for told in other.told))
+            await first.release()
+            await other.release()
+
+            shared = {told[1] for told in other.told if "circuit breaker open" in told[1]}
+            assert shared == {f"{cause}; circuit breaker open after repeated failures"}
+
+    run_scenario(scenario)
