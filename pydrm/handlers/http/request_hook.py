@@ -103,13 +103,15 @@ class RequestHook:
         self,
         url: str,
         headers: Mapping[str, str],
-        send: Callable[[OutgoingRequest], Awaitable[R]],
+        send: Callable[[OutgoingRequest, Secrets], Awaitable[R]],
         *,
         timeout_s: float,
         is_retryable: bool = True,
     ) -> R:
         """
-        Call the hook, pass the resulting request to *send*, and return the response.
+        Call the hook, pass the resulting request and its secrets to *send*, and return the response.
+
+        `Hold.redact` only knows the secrets of the newest request, which is not enough for concurrent requests.
 
         Raises:
             HandlerError: The hook failed, took longer than *timeout_s*, or set an invalid value.
@@ -120,7 +122,7 @@ class RequestHook:
             secrets = _secrets_of(request)
             try:
                 rejected, refreshes = await self._prepare(request, secrets, timeout_s)
-                response = await send(request)
+                response = await send(request, secrets)
             except Exception as error:
                 # Hooks and HTTP clients quote URLs and credentials in their messages.
                 error.args = (secrets.redact(str(error)),)
@@ -185,7 +187,7 @@ class HookedClient:
     ) -> HttpResponse:
         """See `HttpClient.send` and `RequestHook.send`."""
 
-        async def send(request: OutgoingRequest) -> HttpResponse:
+        async def send(request: OutgoingRequest, _: Secrets) -> HttpResponse:
             self.after_hook()
             if hold.held_back:  # a cooldown began while the hook ran
                 await hold.may_request()

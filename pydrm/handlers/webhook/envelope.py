@@ -29,12 +29,14 @@ class Envelope:
         keys: The signing keys.
         headers: Headers to send in addition to those of Standard Webhooks.
         route: The proxy and TLS settings.
+        secrets: Those in the URL and the headers.
     """
 
     subscription: WebhookSubscription
     keys: tuple[bytes, ...]
     headers: Mapping[str, str]
     route: Route
+    secrets: Secrets
 
     @classmethod
     async def held(cls, hold: Hold) -> Envelope:
@@ -59,9 +61,10 @@ class Envelope:
             if not value.isprintable() or not value.isascii():
                 raise Permanent(f"the value of the header {name} is not printable ASCII")
         in_headers = {value[1:-1]: headers[name] for name, value in subscription.headers.items() if is_reference(value)}
-        if in_url.values or in_headers:
-            hold.redact_with("webhook", Secrets({**in_url.values, **in_headers}).redact)
-        return cls(subscription, tuple(keys), headers, await Route.held(hold, route_fields(hold.resource)))
+        sent = Secrets({**in_url.values, **in_headers})
+        if sent.values:
+            hold.redact_with("webhook", sent.redact)
+        return cls(subscription, tuple(keys), headers, await Route.held(hold, route_fields(hold.resource)), sent)
 
     def keys_for(self, request: OutgoingRequest) -> tuple[bytes, ...]:
         """Check what a hook has set in *request*, and return the signing keys. Raises Temporary if it is invalid."""

@@ -11,6 +11,7 @@ import attrs
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.handlers.fields.route import DIRECT, Route
+from pydrm.handlers.fields.secrets import Secrets
 from pydrm.handlers.http.response import Decompressor
 from pydrm.handlers.webhook.address_guard import Network
 
@@ -45,11 +46,19 @@ class Reply:
     Attributes:
         headers: A case-insensitive mapping.
         body: The start of the body, which may be compressed.
+        secrets: Those of its request. The hold may only know those of a newer one.
     """
 
     status: int
     headers: Mapping[str, str] = attrs.field(factory=dict, repr=False)
     body: bytes = attrs.field(default=b"", repr=False)
+    secrets: tuple[Secrets, ...] = attrs.field(default=(), repr=False)
+
+    def redact(self, text: str) -> str:
+        """Return *text* without the secrets of the request."""
+        for secrets in self.secrets:
+            text = secrets.redact(text)
+        return text
 
     def excerpt(self, redact: Callable[[str], str]) -> str:
         """Return the start of the body as text that any database accepts, or "" if it cannot be decompressed."""
@@ -58,7 +67,8 @@ class Reply:
             content = decompressor.feed(self.body, 4 * EXCERPT_CHARACTERS_MAX)
         except ValueError:
             return ""
-        return redact(content.decode(errors="replace").replace("\0", "\ufffd"))[:EXCERPT_CHARACTERS_MAX]
+        text = content.decode(errors="replace").replace("\0", "\ufffd")
+        return redact(self.redact(text))[:EXCERPT_CHARACTERS_MAX]
 
 
 class Poster(Protocol):

@@ -153,6 +153,45 @@ def test_body_is_short_text_without_secrets(body, headers, expected, monkeypatch
     run(scenario)
 
 
+@pytest.mark.parametrize("label", ["{on_request}", "{env:TOKEN}"])
+def test_response_is_redacted_with_the_secrets_of_its_own_request(label, monkeypatch):
+    """The first response arrives after another request has been sent with a new token."""
+    old, new = "kq3vzr81mwx5", "h7dn20ypcb64"
+    monkeypatch.setenv("TOKEN", old)
+
+    async def scenario(drm, receiver):
+        seen, rotated, tokens = recorded(drm), asyncio.Event(), [old, new]
+
+        @drm.on_request
+        async def sign(request):
+            request.headers["Token"] = tokens.pop(0)
+
+        async def echo(received):
+            token = received.headers["token"]
+            if token == new:
+                rotated.set()
+            if received.id == "slow":
+                await rotated.wait()
+            return web.Response(status=307, text=f"bad: {token}", headers={"Location": f"/login/{token}"})
+
+        receiver.answer = echo
+        fields = {"on_request": "sign"} if label == "{on_request}" else {"headers": {"Token": label}}
+        await drm.add(hook(receiver, retry_schedule=[3600], **fields))
+        await drm.publish("orders", 1, event_id="slow")
+        await until(lambda: receiver.ids)
+        monkeypatch.setenv("TOKEN", new)
+        # The secrets are read again, as they are for a retry.
+        monkeypatch.setattr(dispatcher.Dispatcher, "_is_stale", property(lambda _: True, lambda *_: None), False)
+        await drm.publish("orders", 2)
+        await until(lambda: len(seen) == 2)
+
+        assert [received.headers["token"] for received in receiver.received] == [old, new]
+        assert [one.body for one in seen] == [f"bad: {label}"] * 2
+        assert all(f"/login/{label}," in one.error for one in seen)
+
+    run(scenario)
+
+
 @pytest.mark.parametrize("error", [KeyError("bug"), OSError("down"), Permanent("no"), Temporary("later", delay=99)])
 def test_failing_hook_changes_no_delivery_and_is_logged(error, caplog):
     async def scenario(drm, receiver):
