@@ -81,12 +81,12 @@ class CircuitBreakers:
         self._circuits.pop((host, ""), None)
         self._circuits.pop((host, url), None)
 
-    def failed_behind(self, host: Hashable, url: str, now: float, failure: FailedAttempt = _NO_FAILURE) -> None:
+    def failed_behind(self, host: Hashable, url: str, now: float, failure: FailedAttempt) -> None:
         """Record that *host* accepted a connection, but *url* did not respond or returned a server error."""
         self._circuits.pop((host, ""), None)
         self.failed(host, now, failure, url=url)
 
-    def failed(self, host: Hashable, now: float, failure: FailedAttempt = _NO_FAILURE, *, url: str = "") -> None:
+    def failed(self, host: Hashable, now: float, failure: FailedAttempt, *, url: str = "") -> None:
         """Record a failure to connect to *host*, or a failure of *url* if given."""
         circuit = self._circuits.get((host, url))
         if circuit is None:

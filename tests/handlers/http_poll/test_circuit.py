@@ -14,12 +14,13 @@ from tests.handlers.http_server import says, site
 from tests.waiting import until
 
 HOST = "http://x.example:80"
+FAILURE = FailedAttempt("failed")
 
 
 def opened(now: float = 0.0) -> CircuitBreakers:
     circuits = CircuitBreakers()
     for _ in range(FAILURES_MAX):
-        circuits.failed(HOST, now)
+        circuits.failed(HOST, now, FAILURE)
     return circuits
 
 
@@ -34,7 +35,7 @@ def test_one_success_keeps_the_circuit_closed() -> None:
     circuits = CircuitBreakers()
     for _ in range(10):
         for _ in range(FAILURES_MAX - 1):
-            circuits.failed(HOST, 0.0)
+            circuits.failed(HOST, 0.0, FAILURE)
         circuits.succeeded(HOST)
 
     assert circuits.admit(HOST, 0.0, 5.0) == 0
@@ -62,7 +63,7 @@ def test_failed_probe_doubles_the_open_time_up_to_a_minute() -> None:
         waits.append(circuits.admit(HOST, now, 5.0))
         now += waits[-1]
         assert circuits.admit(HOST, now, 5.0) == 0
-        circuits.failed(HOST, now)
+        circuits.failed(HOST, now, FAILURE)
 
     assert waits[:3] == [OPEN_INITIAL_S, 2 * OPEN_INITIAL_S, 4 * OPEN_INITIAL_S]
     assert waits[-1] == OPEN_MAX_S
@@ -79,7 +80,7 @@ def test_unfinished_probe_times_out() -> None:
 def test_requests_in_flight_do_not_extend_the_open_time() -> None:
     circuits = opened()
     for _ in range(100):
-        circuits.failed(HOST, 0.5)
+        circuits.failed(HOST, 0.5, FAILURE)
 
     assert circuits.admit(HOST, 0.5, 5.0) == OPEN_INITIAL_S - 0.5
 
@@ -87,7 +88,7 @@ def test_requests_in_flight_do_not_extend_the_open_time() -> None:
 def test_failing_url_on_a_healthy_host_trips_only_its_own_circuit() -> None:
     circuits = CircuitBreakers()
     for _ in range(FAILURES_MAX):
-        circuits.failed_behind(HOST, f"{HOST}/bad", 0.0)
+        circuits.failed_behind(HOST, f"{HOST}/bad", 0.0, FAILURE)
 
     assert circuits.admit(HOST, 0.0, 5.0, url=f"{HOST}/bad") == OPEN_INITIAL_S
     assert circuits.admit(HOST, 0.0, 5.0, url=f"{HOST}/good") == 0
@@ -97,7 +98,7 @@ def test_a_url_without_a_path_has_a_breaker_besides_that_of_its_host() -> None:
     """Both have the same name."""
     circuits = CircuitBreakers()
     for _ in range(FAILURES_MAX):
-        circuits.failed_behind(HOST, HOST, 0.0)
+        circuits.failed_behind(HOST, HOST, 0.0, FAILURE)
 
     assert circuits.admit(HOST, 0.0, 5.0, url=HOST) == OPEN_INITIAL_S
     assert circuits.admit(HOST, 0.0, 5.0, url=f"{HOST}/good") == 0
@@ -106,7 +107,7 @@ def test_a_url_without_a_path_has_a_breaker_besides_that_of_its_host() -> None:
 def test_url_probe_is_not_consumed_while_the_host_circuit_is_open() -> None:
     circuits = opened()
     for _ in range(FAILURES_MAX):
-        circuits.failed(HOST, -OPEN_INITIAL_S, url=f"{HOST}/bad")
+        circuits.failed(HOST, -OPEN_INITIAL_S, FAILURE, url=f"{HOST}/bad")
 
     assert circuits.admit(HOST, 0.5, 5.0, url=f"{HOST}/bad") == OPEN_INITIAL_S - 0.5
     assert circuits.admit(HOST, OPEN_INITIAL_S, 5.0, url=f"{HOST}/bad") == 0
