@@ -61,7 +61,8 @@ def failing_total(status: Mapping[str, Any]) -> str:
     failing = status.get("failing")
     if not failing or not failing["total"]:
         return ""
-    origins = [f"{count} {words}" for name, words in _ORIGINS.items() if (count := failing["origins"].get(name))]
+    labels = _ORIGINS | {"unknown": "of unknown origin"}
+    origins = [f"{count} {words}" for name, words in labels.items() if (count := failing["origins"].get(name))]
     return f"{counted(failing['total'], 'resource')} FAILING" + (f" ({', '.join(origins)})" if origins else "")
 
 

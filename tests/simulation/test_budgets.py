@@ -224,7 +224,7 @@ def test_a_rate_limited_resource_does_not_delay_the_stop_of_its_nodes(caplog: py
         cluster.run(3.0)
 
     assert len(attempts) == 1
-    assert "are not handed over" not in caplog.text
+    assert "not handed over" not in caplog.text
 
 
 @pytest.mark.parametrize("overlap", [False, True])

@@ -24,6 +24,8 @@ from pydrm.text.plural import counted
 if TYPE_CHECKING:
     from pydrm.results import HistoryEntry
 
+_FAILING_STATES = ("retrying", "failed", "stuck", "quarantined")
+
 
 def configure_why(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("id", metavar="ID")
@@ -37,20 +39,29 @@ def run_why(arguments: argparse.Namespace) -> Exit:
     if arguments.json:
         print_json(seen)
         return Exit.OK
-    at = f" on {seen['holder']}" if seen["holder"] else ""
-    since = ""
-    if seen["since"]:
-        since = f", since {datetime.fromtimestamp(seen['since'], UTC).astimezone():%Y-%m-%d %H:%M:%S}"
-    lines = [f"{seen['id']} is {seen['state']}{at}{since}"]
+    row = client.resource(arguments.id)
+    lines = [_headline(seen, has_failed=bool(row and row["failing_since"]))]
     for label, text in (("placement", seen["here"]), ("why not open", seen["because"]), ("remedy", seen["remedy"])):
         if text:
             lines.append(f"{label + ':':<14}{text}")
-    if (row := client.resource(arguments.id)) and row["failing_since"]:
+    if row and row["failing_since"]:
         lines.append(f"{'failure:':<14}{': '.join(filter(None, [failure(row), row['cause']]))}")
+    if row and (in_s := (row["next_try"] or 0.0) - time.time()) >= 1:
+        lines.append(f"{'next attempt:':<14}in {in_s:.0f} s")
     if seen["holder"] and (traffic := _traffic(client, arguments.id)):
         lines.append(f"{'traffic:':<14}{traffic}")
     print("\n".join(one_line(line) for line in lines))
     return Exit.OK
+
+
+def _headline(seen: Mapping[str, Any], *, has_failed: bool) -> str:
+    text = f"{seen['id']} is {seen['state']}" + (f" on {seen['holder']}" if seen["holder"] else "")
+    if not seen["since"]:
+        return text
+    # If the resource is failing and not open, `since` is its first failure, not the start of its state.
+    is_failing = seen["state"] in _FAILING_STATES or (has_failed and seen["state"] != "open")
+    since = datetime.fromtimestamp(seen["since"], UTC).astimezone()
+    return f"{text}, {'failing since' if is_failing else 'since'} {since:%Y-%m-%d %H:%M:%S}"
 
 
 def _traffic(client: Client, id: str) -> str:

@@ -85,7 +85,9 @@ def print_status(seen: Mapping[str, Any]) -> None:
 def _print_resources(seen: Mapping[str, Any]) -> None:
     # Nodes before 0.4.0 do not send `failing`.
     counts, failing = seen["resources"], seen.get("failing")
-    states = f" ({counts['open']} open, {counts['failing']} failing)" if seen["has_majority"] else ""
+    # `counts["failing"]` covers only some held resources, so it would contradict the total on the first line.
+    others = f"{counts['held'] - counts['open']} not open" if failing else f"{counts['failing']} failing"
+    states = f" ({counts['open']} open, {others})" if seen["has_majority"] else ""
     suspended = f"{counts['parked']} paused or quarantined"
     if failing and counts["parked"]:
         quarantined = min(failing["quarantined"], counts["parked"])

@@ -16,6 +16,7 @@ from pydrm.engine import Engine
 from pydrm.errors import DrmError
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
+from pydrm.text.plural import counted
 
 logger = get_logger("pydrm.node")
 
@@ -72,8 +73,8 @@ class Handover:
                 if self._clock.now() >= deadline:
                     why = _too_slow(self._clock.now() - began, at_first - len(left), len(left))
                 logger.warning(
-                    "%d resources are not handed over, because %s: %s",
-                    len(left),
+                    "%s not handed over, because %s: %s",
+                    counted(len(left), "resource is", "resources are"),
                     why,
                     ", ".join(left[:_NAMED]) + (f" and {len(left) - _NAMED} more" if len(left) > _NAMED else ""),
                     extra=event("node.not_handed_over", node=me[0]),

@@ -87,7 +87,7 @@ def _why_suspended(record: Record) -> tuple[str, str]:
     remedy = f"pydrm resume {quote(record.definition.id)}"
     if suspension.cause is SuspensionCause.PAUSED:
         return f"it is paused{f': {suspension.reason}' if suspension.reason else ''}", remedy
-    ends = f"; it will be retried after {suspension.duration_ms / 1000:g} s"
+    ends = f"; the quarantine lasts {suspension.duration_ms / 1000:g} s in total"
     return f"it failed on every node, most recently with: {suspension.reason or 'no reason'}{ends}", remedy
 
 

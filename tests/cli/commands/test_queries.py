@@ -5,6 +5,7 @@ import json
 import re
 import socket
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -133,7 +134,7 @@ def test_history_and_why_are_human_readable(capsys: pytest.CaptureFixture[str]) 
     table, _, rest = capsys.readouterr().out.partition("[")
     assert re.search(r"^r1 +20\d\d-.* assigned to a$", table, re.MULTILINE)
     assert "\x1b" not in table
-    assert "r1 is retrying on a, since " in rest
+    assert "r1 is retrying on a, failing since " in rest
     assert "why not open: it failed on a: 503" in rest
     assert "traffic:      0 messages/s, last message: 1 min ago, connected for 2 h" in rest
 
@@ -513,6 +514,53 @@ def test_failing_resources_are_listed_longest_first(command: list[str], capsys: 
         assert "fine" not in output
     else:
         assert re.search(r"healthy.*2 resources FAILING \(1 in the app, 1 at the third party\)", output)
+
+
+def test_status_counts_add_up(capsys: pytest.CaptureFixture[str]) -> None:
+    manager = FailingManager()
+    status = manager.status()
+    status["failing"] |= {"total": 3, "origins": {"app": 1, "third_party": 1, "unknown": 1}}
+    status["resources"] |= {"held": 5, "open": 3, "failing": 1}
+    manager.status = lambda: status
+
+    with served(manager) as url:
+        assert main(["status", "--admin", url]) == Exit.OK
+
+    output = capsys.readouterr().out
+    assert "3 resources FAILING (1 in the app, 1 at the third party, 1 of unknown origin)" in output
+    assert "5 held (3 open, 2 not open)" in output
+
+
+@pytest.mark.parametrize(
+    ("id", "state", "label"),
+    [
+        ("old", "quarantined", "failing since"),
+        ("old", "opening", "failing since"),
+        ("old", "open", "since"),
+        ("fine", "opening", "since"),
+        ("fine", "stuck", "failing since"),
+    ],
+)
+def test_why_labels_the_first_failure(id: str, state: str, label: str, capsys: pytest.CaptureFixture[str]) -> None:
+    manager = FailingManager()
+    explanation = manager.why(id) | {"state": state}
+    manager.why = lambda _: explanation
+
+    with served(manager) as url:
+        assert main(["why", id, "--admin", url]) == Exit.OK
+
+    assert capsys.readouterr().out.startswith(f"{id} is {state} on a, {label} 20")
+
+
+@pytest.mark.parametrize("in_s", [300, -5])
+def test_why_shows_the_next_attempt_unless_it_is_past(in_s: int, capsys: pytest.CaptureFixture[str]) -> None:
+    manager = FailingManager()
+    manager.failures[0]["next_try"] = time.time() + in_s
+
+    with served(manager) as url:
+        assert main(["why", "old", "--admin", url]) == Exit.OK
+
+    assert bool(re.search(r"^next attempt: in -?\d+ s$", capsys.readouterr().out, re.MULTILINE)) == (in_s > 0)
 
 
 def test_exact_id_is_read_without_a_listing(capsys: pytest.CaptureFixture[str]) -> None:
