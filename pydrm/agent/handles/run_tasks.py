@@ -44,6 +44,12 @@ class RunTasks:
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._replacing: asyncio.Task[None] | None = None
         self._is_wanted = False
+        self._earlier_cancellations = 0
+
+    @property
+    def is_handler_cancelled(self) -> bool:
+        """After `end`, whether something other than `interrupt` has cancelled the handler."""
+        return self._handler.cancelling() > self._earlier_cancellations
 
     def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run *work* in a task that `join` ends, with the context variables that identify the run."""
@@ -63,6 +69,9 @@ class RunTasks:
 
     def interrupt(self) -> None:
         """Cancel the handler, for a restart."""
+        if not self.interruptions:
+            # Before Python 3.13, a TaskGroup whose child fails may leave the count raised for good.
+            self._earlier_cancellations = self._handler.cancelling()
         self.interruptions += 1
         self._handler.cancel()
 

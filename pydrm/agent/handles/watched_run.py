@@ -58,6 +58,7 @@ class WatchedRun:
         self._leftovers = leftovers
         self._close_timeout_s = close_timeout_s
         self._cancellations = 0
+        self._earlier_cancellations = 0
         self._overdue: asyncio.TimerHandle | None = None
         self._released_at: float | None = None
         self._lacks_socket = False
@@ -85,7 +86,7 @@ class WatchedRun:
         if not self._hold.valid:
             # By the end of the margin, the watchdog has either exited or seen the lease restored.
             await self._leftovers.until_gone(self._run, self._early_close.lease.margin_s)
-        raise asyncio.CancelledError if _current_task().cancelling() else ClosedEarly
+        raise asyncio.CancelledError if _current_task().cancelling() > self._earlier_cancellations else ClosedEarly
 
     def ready(self) -> None:
         """Apply rule 4, because the handler reports that it is ready."""
@@ -146,6 +147,9 @@ class WatchedRun:
         self._cancel()
 
     def _cancel(self) -> None:
+        if not self._cancellations:
+            # Before Python 3.13, a TaskGroup whose child fails may leave the count raised for good.
+            self._earlier_cancellations = self._task.cancelling()
         self._cancellations += 1
         self._task.cancel()
 

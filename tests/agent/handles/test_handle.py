@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
 import time
 
@@ -14,7 +15,9 @@ from pydrm.agent.handles.kind import Kind, Kinds
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.resource import Resource
 from pydrm.errors import Temporary
+from pydrm.handlers.custom import FunctionKind
 from pydrm.testing.held import Held
+from tests.agent.handles.test_run import fail_in_task_group, stay_open
 from tests.waiting import until
 
 
@@ -97,5 +100,27 @@ def test_retained_hold_is_invalid_after_release() -> None:
         await held.release()
 
         assert not held.hold.valid
+
+    asyncio.run(scenario())
+
+
+def test_early_close_after_a_failed_task_group_restarts_the_handler() -> None:
+    runs = []
+
+    async def handler(hold: Hold) -> None:
+        runs.append(hold.token)
+        with contextlib.suppress(ExceptionGroup):
+            await fail_in_task_group()
+        await stay_open(hold)
+
+    async def scenario() -> None:
+        held = Held(FunctionKind(handler), Resource("r1", kind="sdk"))
+        await held.until_open()
+
+        held.handle._watched._cancel_early()
+
+        await until(lambda: len(runs) == 2 or held.task.done())
+        assert runs == [7, 7]
+        await held.release()
 
     asyncio.run(scenario())

@@ -1,6 +1,8 @@
 """The rules for application code, and for the run of a handler, in virtual time."""
 
 import asyncio
+import contextlib
+import dataclasses
 import inspect
 import logging
 
@@ -84,6 +86,49 @@ async def test_handler_errors_keep_their_type_and_are_redacted(error):
         await run_app(handle.hold, "hook", raising(error("wrong password hunter2")))
 
     assert FailedAttempt.of(failed.value).origin is Origin.APP
+
+
+class Rejected(Temporary):
+    def __init__(self, password):
+        super().__init__(delay=60)
+        self._cause = self._origin = self._attempt = ValueError(password)
+
+    def __str__(self):
+        return f"wrong password {self._cause}"
+
+
+@dataclasses.dataclass(frozen=True)
+class Frozen(Temporary):
+    text: str
+
+
+@pytest.mark.parametrize(("error", "delay_s"), [(Rejected("hunter2"), 60), (Frozen("wrong password hunter2"), None)])
+@in_virtual_time
+async def test_subclass_of_a_handler_error_is_described_and_redacted(error, delay_s):
+    _, handle = await start()
+    handle.hold.secret("hunter2")
+
+    with pytest.raises(Temporary, match=r"^wrong password \{redacted\}$") as failed:
+        await run_app(handle.hold, "on_released", raising(error), at_release=AtRelease.CLEANUP)
+
+    attempt = FailedAttempt.of(failed.value)
+    assert (attempt.fault, attempt.delay_s) == (Fault(Origin.APP, "an internal error occurred"), delay_s)
+
+
+@pytest.mark.parametrize("error", [Rejected("x"), Frozen("wrong password x")])
+@in_virtual_time
+async def test_subclass_of_a_handler_error_only_fails_its_resource(error):
+    async def script(hold):
+        if hold.resource.id == "bad":
+            raise error
+        await stay_open(hold)
+
+    cluster, handle = await start(script)
+    cluster.add("bad")
+    await asyncio.sleep(3)
+
+    assert cluster.claim("bad").condition is Condition.RETRYING
+    assert handle.valid
 
 
 @in_virtual_time
@@ -366,6 +411,63 @@ async def test_release_during_a_restart_does_not_interrupt_the_close():
 
     await until(cluster.released)
     assert log == ["begins", "closed"]
+
+
+async def fail_in_task_group():
+    """Before Python 3.13, this leaves the task's count of cancellations one too high."""
+
+    async def fail():
+        raise ConnectionError
+
+    async with asyncio.TaskGroup() as group:
+        group.create_task(fail())
+
+
+def after_failed_task_group(tasks, *, ends_run):
+    async def script(hold):
+        tasks.append(asyncio.current_task())
+        if len(tasks) == 1:
+            with contextlib.suppress(*([] if ends_run else [ExceptionGroup])):
+                await fail_in_task_group()
+        await stay_open(hold)
+
+    return script
+
+
+@pytest.mark.parametrize("ends_run", [True, False])
+@in_virtual_time
+async def test_restart_after_a_failed_task_group_keeps_the_hold(ends_run):
+    _, handle = await start(after_failed_task_group(tasks := [], ends_run=ends_run))
+    await until(lambda: handle.works)
+
+    handle.reconnect()
+
+    await asyncio.sleep(60)
+    assert tasks == [tasks[0]] * (2 + ends_run) and handle.works
+
+
+@pytest.mark.parametrize("is_forced", [True, False])
+@in_virtual_time
+async def test_restart_does_not_swallow_another_cancellation(is_forced):
+    tasks = []
+
+    async def script(hold):
+        tasks.append(asyncio.current_task())
+        with contextlib.suppress(ExceptionGroup):
+            await fail_in_task_group()
+        try:
+            await stay_open(hold)
+        finally:
+            if len(tasks) == 1:
+                handle.force_close() if is_forced else tasks[0].cancel()
+                await forever()
+
+    _, handle = await start(script)
+    await until(lambda: handle.works)
+
+    handle.reconnect()
+
+    await until(tasks[0].cancelled)
 
 
 @in_virtual_time
