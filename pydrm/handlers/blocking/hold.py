@@ -9,7 +9,7 @@ import inspect
 import socket
 import threading
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import CancelledError, Future, InvalidStateError
 from functools import partial
 from typing import Any, AnyStr, TypeVar, cast
@@ -29,6 +29,9 @@ T = TypeVar("T")
 _CHECK_S = 1.0
 _CHECK_RELEASING_S = 0.02
 
+# In a sender or a wrapper, the view that is released to stop only this call.
+_SEND_VIEW: contextvars.ContextVar[BlockingHold | None] = contextvars.ContextVar("pydrm_send_view", default=None)
+
 
 class BlockingHold:
     """
@@ -37,6 +40,9 @@ class BlockingHold:
     A thread cannot be cancelled, so the function must return once `releasing` is true. A call that is waiting at that
     moment, such as `checkpoint`, raises `Fenced`. It has every member of `Hold`, which describes them in full.
     """
+
+    _is_of_handler = False
+    _send_views: frozenset[BlockingHold] = frozenset()
 
     def __init__(self, hold: Hold) -> None:
         self._hold = hold
@@ -93,10 +99,12 @@ class BlockingHold:
         # After a freeze, this thread may run before the event loop has noticed that the lease has expired.
         if not self.valid:
             self._is_releasing = True
-        return self._is_releasing
+        return self._is_releasing or self._current()._is_releasing
 
     def wait(self, timeout: Timeout = None) -> bool:
         """Block until `releasing` is true or *timeout* seconds have passed, and return `releasing`."""
+        if (view := self._current()) is not self:
+            return view.wait(timeout)
         timeout_s = seconds_of(timeout)
         deadline = time.monotonic() + timeout_s
         while True:
@@ -111,6 +119,9 @@ class BlockingHold:
 
     def on_release(self, function: Callable[[], object]) -> None:
         """Call *function* in another thread when `releasing` becomes true, or now if it is. Use it to stop a client."""
+        if (view := self._current()) is not self:
+            view.on_release(function)
+            return
         with self._changed:
             if not self._is_releasing:
                 self._on_release.append(function)
@@ -130,10 +141,15 @@ class BlockingHold:
             self._call(self._hold.on_send, partial(self._send, sender, in_wait))
 
     def wrap_send(self, wrapper: Callable[[Any], object]) -> None:
-        """Pass `drm.send` calls to *wrapper*; see `Hold.wrap_send`. It runs in another thread, one call at a time."""
+        """
+        Pass `drm.send` calls to *wrapper*; see `Hold.wrap_send`. It runs in another thread, one call at a time.
+
+        If the caller times out or the connection is lost, `releasing` becomes true in that thread, for that call only.
+        *wrapper* must then return, because the resource doesn't reopen until it has.
+        """
         if not inspect.iscoroutinefunction(wrapper):
             thread = BlockingCalls(self._hold, Pool(1, f"pydrm {self.resource.id} wrap_send"))
-            wrapper = partial(thread.call, self._hold, wrapper)
+            wrapper = partial(self._send_wrapped, thread, wrapper)
         self._call(self._hold.wrap_send, wrapper)
 
     @property
@@ -221,7 +237,7 @@ class BlockingHold:
 
     def may_request(self) -> None:
         """Block until the budget allows one more request. Raises `Fenced` once `releasing` is true."""
-        if self._is_releasing:
+        if self._current()._is_releasing:
             raise self._fenced()
         return self._run(self._hold.may_request())
 
@@ -240,6 +256,11 @@ class BlockingHold:
         self._call(self._hold.hold_back, seconds, reason)
 
     # --- from a thread to the event loop -----------------------------------------------------------------------------
+
+    def _current(self) -> BlockingHold:
+        """Return the view of the send that the calling thread is running, or else this one."""
+        view = _SEND_VIEW.get()
+        return view if view is not None and view in self._send_views else self
 
     def _call(self, function: Callable[..., T], *arguments: Any) -> T:
         """Call *function* on the event loop. It returns at once, so a release doesn't interrupt it."""
@@ -260,6 +281,8 @@ class BlockingHold:
         if self._has_ended or self._loop.is_closed():
             coroutine.close()
             raise self._fenced()
+        if (view := self._current()) is not self:
+            return view._run(coroutine)
         with self._changed:
             self._calls.add(future := asyncio.run_coroutine_threadsafe(coroutine, self._loop))
         try:
@@ -285,8 +308,40 @@ class BlockingHold:
 
     # --- on the event loop -------------------------------------------------------------------------------------------
 
-    async def _send(self, sender: Callable[[Any], object], in_wait: bool, data: str | bytes) -> Any:
+    @contextlib.contextmanager
+    def _send_view(self) -> Iterator[BlockingHold]:
+        """Provide a view for one send. It is released with this one, and can also be released alone."""
+        view = BlockingHold(self._hold)
+        view._is_releasing = self._is_releasing
+        self._send_views |= {view}
+        try:
+            yield view
+        finally:
+            self._send_views -= {view}
+            with self._changed:
+                self._on_release += view._on_release
+
+    async def _send_wrapped(self, thread: BlockingCalls, wrapper: Callable[[Any], object], data: str | bytes) -> Any:
         def send() -> object:
+            _SEND_VIEW.set(view)
+            return wrapper(data)
+
+        with self._send_view() as view:
+            return await thread.call(self._hold, send, stop=view.release)
+
+    async def _send(self, sender: Callable[[Any], object], in_wait: bool, data: str | bytes) -> Any:
+        # The view of a handler is released when its run ends, but that of a hook or callback isn't.
+        if self._is_of_handler or in_wait:
+            return await self._send_in_thread(sender, in_wait, data, None)
+        with self._send_view() as view:
+            return await self._send_in_thread(sender, in_wait, data, view)
+
+    async def _send_in_thread(
+        self, sender: Callable[[Any], object], in_wait: bool, data: str | bytes, view: BlockingHold | None
+    ) -> Any:
+        def send() -> object:
+            if view is not None:
+                _SEND_VIEW.set(view)
             if self.releasing:
                 raise self._not_sent()
             return without_exit(sender, data)
@@ -307,7 +362,7 @@ class BlockingHold:
         except asyncio.CancelledError:
             # A sender that a hook or callback has registered is waited for by nothing else.
             if not job.cancel():
-                await self._hold.wait_for_threads([job])
+                await self._hold.wait_for_threads([job] if view is None else [job, *view.release()])
             raise
         return await result if inspect.isawaitable(result) else result
 
@@ -340,7 +395,7 @@ class BlockingHold:
             # Without a thread for it, the handler is still stopped by the shutdown of its sockets.
             with contextlib.suppress(RuntimeError):
                 self._start(Pool(1, f"pydrm {self.resource.id} release", idle_s=0), partial(without_exit, function))
-        return list(self._jobs)
+        return [*self._jobs, *(job for view in self._send_views for job in view.release(has_returned=has_returned))]
 
     def end(self) -> None:
         """

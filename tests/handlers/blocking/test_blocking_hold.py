@@ -120,3 +120,80 @@ def test_cancelled_send_lasts_until_its_thread_has_returned() -> None:
         assert sending.cancelled()
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("register", ["wrap_send", "on_send"])
+@pytest.mark.parametrize("waits_with", ["releasing", "wait", "on_release"])
+def test_send_of_a_hook_is_asked_to_stop_when_the_run_ends(register: str, waits_with: str) -> None:
+    """Later calls, and other threads, don't see `releasing`."""
+    started, stopped = threading.Event(), threading.Event()
+    views: list[BlockingHold] = []
+
+    def send(data: str) -> bool:
+        hold = views[0]
+        if data == "unanswered":
+            started.set()
+            if waits_with == "wait":
+                hold.wait(20)
+            elif waits_with == "on_release":
+                hold.on_release(stopped.set)
+                stopped.wait(20)
+            while not hold.releasing:
+                time.sleep(0.001)
+        return hold.releasing or hold.wait(0)
+
+    async def scenario() -> None:
+        lost, runs = asyncio.Event(), []
+
+        async def handler(hold: Hold) -> None:
+            runs.append(hold.token)
+            views.append(BlockingHold(hold))
+            getattr(views[0], register)(send)
+            hold.ready()
+            await lost.wait()
+            lost.clear()
+            raise ConnectionError
+
+        one = held(handler)
+        await one.until_open()
+        sending = one.handle.spawn(one.hold.send_for_caller("unanswered"))
+        await until(started.is_set)
+
+        lost.set()
+
+        try:
+            await until(lambda: len(runs) == 2)
+            assert sending.cancelled() and not views[0].releasing
+            assert await one.hold.send_for_caller("later") is False
+        finally:
+            views[0].release()
+            await one.release()
+
+    asyncio.run(scenario())
+
+
+def test_wrapper_sees_the_release_of_its_handler() -> None:
+    started, stopped = threading.Event(), threading.Event()
+
+    def handler(hold: BlockingHold) -> None:
+        def wrapper(data: str) -> None:
+            started.set()
+            if hold.wait(20):
+                stopped.set()
+
+        hold.wrap_send(wrapper)
+        hold.ready()
+        stopped.wait(20)
+
+    async def scenario() -> None:
+        one = held(handler)
+        await one.until_open()
+        one.handle.spawn(one.hold.send_for_caller("order"))
+        await until(started.is_set)
+
+        release = asyncio.create_task(one.release())
+
+        await until(stopped.is_set)
+        await release
+
+    asyncio.run(scenario())
