@@ -14,7 +14,7 @@ import socket
 import ssl
 from collections.abc import Callable
 from math import isnan
-from typing import TypeVar
+from typing import TypeVar, cast
 
 import attrs
 
@@ -85,10 +85,10 @@ class FailedAttempt:
             cause, in_app = f"{type(error).__name__}: {message_of(error)}", not isinstance(error, (OSError, DrmError))
             # A handler calls both the third party and the application's own services.
             return cls(cause, in_app=in_app, error=error, raised=Temporary, arose=Origin.UNKNOWN)
-        attempt: FailedAttempt = getattr(error, "_attempt", None) or cls("", retry_after_s=delay_of(error) or None)
+        attempt = cast("FailedAttempt | None", error._pydrm_attempt) or cls("", retry_after_s=delay_of(error) or None)
         raised = next((one for one in (Permanent, Reconnect, Elsewhere) if isinstance(error, one)), Temporary)
-        arose = attempt.arose if error._origin is None else Origin(error._origin)
-        brief = error._cause or attempt.brief
+        arose = attempt.arose if error._pydrm_origin is None else Origin(error._pydrm_origin)
+        brief = error._pydrm_cause or attempt.brief
         return attrs.evolve(
             attempt, cause=message_of(error), raised=raised, delay_s=delay_of(error), arose=arose, brief=brief
         )
@@ -96,11 +96,11 @@ class FailedAttempt:
     @classmethod
     def in_callback(cls, error: BaseException) -> FailedAttempt:
         """Describe the exception of a message callback, without its message, which is not redacted."""
+        cause = f"a callback raised {type(error).__name__}"
         if not isinstance(error, HandlerError):
-            return cls(f"a callback raised {type(error).__name__}", in_app=True, raised=Temporary)
+            return cls(cause, in_app=True, raised=Temporary)
         attempt = cls.of(error)
-        cause, arose = f"a callback raised {type(error).__name__}", attempt.arose if error._origin else None
-        return attrs.evolve(attempt, cause=cause, in_app=True, arose=arose)
+        return attrs.evolve(attempt, cause=cause, in_app=True, arose=attempt.arose if error._pydrm_origin else None)
 
     def after(self, error: BaseException, *, is_direct: bool = True) -> FailedAttempt:
         """Add what the network *error* of a built-in kind, or its cause, reveals. *is_direct* is false with a proxy."""
@@ -144,7 +144,7 @@ class FailedAttempt:
 
     def attach(self, error: E) -> E:
         """Return *error*, which this now describes."""
-        error._attempt = self
+        vars(error)["_pydrm_attempt"] = self  # a subclass may be frozen
         return error
 
     def without_error(self) -> FailedAttempt:
@@ -303,7 +303,8 @@ def decide(
 
 def delay_of(error: BaseException) -> float | None:
     """Return the delay of a `Temporary` in seconds, capped at one day, or None if it has none that is a number."""
-    delay = error.delay if isinstance(error, Temporary) else None
+    # A subclass, such as a dataclass, may not have called `Temporary.__init__`.
+    delay = getattr(error, "delay", None) if isinstance(error, Temporary) else None
     if isinstance(delay, bool) or not isinstance(delay, (int, float)):
         return None
     bounded = float(min(max(delay, 0), DELAY_MAX_S))

@@ -223,7 +223,7 @@ class RetrySchedule:
             return
         # Built-in kinds describe their own failures. Servers drop quiet connections, which then work again.
         is_routine = (
-            getattr(error, "_attempt", None) is not None
+            getattr(error, "_pydrm_attempt", None) is not None
             or not decision.counts
             or is_lost_connection(error)
             or error.args == (RETURNED,)

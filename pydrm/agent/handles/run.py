@@ -165,10 +165,11 @@ async def run_app(
         if call is None:
             raise HandlerFailed.of(hold, error) from None
         if isinstance(error, HandlerError):
-            if (cause := without_secrets(hold, message_of(error))) != message_of(error):
-                error.args = (cause,)
-            attrs.evolve(FailedAttempt.of(error), in_app=True, arose=origin).attach(error)
-            raise
+            redacted = _redacted(hold, error)
+            attrs.evolve(FailedAttempt.of(redacted), in_app=True, arose=origin).attach(redacted)
+            if redacted is error:
+                raise
+            raise redacted from None
         if isinstance(error, TimeoutError) and call.has_timed_out:
             failure = AppFailed(f"{label} timed out after {timeout_s:g} s")
         else:
@@ -206,8 +207,7 @@ def is_failure(hold: Hold, label: str, error: BaseException, cancellations: int 
 
 def described(hold: Hold, error: BaseException) -> str:
     """Return the type and the redacted message of the application's *error*."""
-    while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
-        error = error.exceptions[0]
+    error = _unwrapped(error)
     if isinstance(error, asyncio.CancelledError):
         return "CancelledError: an operation that it awaited was cancelled"
     return ": ".join(filter(None, (type(error).__name__, message_of(error, partial(without_secrets, hold)))))
@@ -215,15 +215,31 @@ def described(hold: Hold, error: BaseException) -> str:
 
 def place_of(error: BaseException, function: Callable[..., Any]) -> str:
     """Return where in the file of *function* its *error* was raised, in parentheses, or ""."""
-    while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
-        error = error.exceptions[0]
     file = getattr(getattr(inspect.unwrap(function), "__code__", None), "co_filename", "")
     lines = [
         line
-        for frame, line in walk_tb(error.__traceback__)
+        for frame, line in walk_tb(_unwrapped(error).__traceback__)
         if frame.f_code.co_filename == file and not str(frame.f_globals.get("__name__")).startswith("pydrm.")
     ]
     return f" (line {lines[-1]} of {file.rpartition('/')[2]})" if lines else ""
+
+
+def _redacted(hold: Hold, error: HandlerError) -> HandlerError:
+    """Redact the message of *error* and return it. If its class has its own `__str__`, return a replacement."""
+    cause = without_secrets(hold, message_of(error))
+    if cause != message_of(error):
+        object.__setattr__(error, "args", (cause,))  # a subclass may be frozen
+    if cause == message_of(error):
+        return error
+    replacement = (FailedAttempt.of(error).raised or Temporary)(cause)
+    vars(replacement).update(vars(error))
+    return replacement
+
+
+def _unwrapped(error: BaseException) -> BaseException:
+    while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
+        error = error.exceptions[0]
+    return error
 
 
 def _cancellations() -> int:
@@ -270,9 +286,11 @@ class Call:
 
     def outlives_timeout(self) -> None:
         """Report that the call has timed out, but that its thread cannot be stopped."""
-        text = f"{self.label} timed out; waiting for its thread to return"
-        self._hold.failed(FailedAttempt(text, in_app=True))
-        self._hold.retrying(text)
+        hold, text = self._hold, f"{self.label} timed out; waiting for its thread to return"
+        fields = event("resource.retrying", resource=hold.resource.id, token=hold.token, node=hold.node)
+        logger.warning("retrying: %s", text, extra=fields)
+        hold.failed(FailedAttempt(text, in_app=True))
+        hold.retrying(text)
 
     def withdraw(self) -> None:
         if self._unqueue is not None:

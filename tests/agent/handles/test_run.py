@@ -10,7 +10,7 @@ import pytest
 
 from pydrm import ConfigurationError, Elsewhere, Message, Permanent, Reconnect, Temporary, log_context
 from pydrm.agent.handles.failure import FailedAttempt, Origin
-from pydrm.agent.handles.handle import OPENING_S
+from pydrm.agent.handles.handle import OPENING_S, Handle
 from pydrm.agent.handles.hooks import HoldHooks
 from pydrm.agent.handles.retry_schedule import SOON_S
 from pydrm.agent.handles.run import CURRENT_CALL, AppFailed, AtRelease, HandlerFailed, run_app
@@ -411,6 +411,77 @@ async def test_release_during_a_restart_does_not_interrupt_the_close():
 
     await until(cluster.released)
     assert log == ["begins", "closed"]
+
+
+async def restart_with(error, *, while_draining):
+    """Reconnect a handler that then raises *error*. Return the handle and the tokens of the runs."""
+    runs = []
+
+    async def script(hold):
+        runs.append(hold.token)
+        if len(runs) > 1:
+            await stay_open(hold)
+        hold.ready()
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.sleep(2)
+        raise error
+
+    _, handle = await start(script)
+    await until(lambda: handle.works)
+    if while_draining:
+        handle.spawn(run_app(handle.hold, "sender", asyncio.sleep, 8))
+    handle.reconnect()
+    await asyncio.sleep(30)
+    return handle, runs
+
+
+@pytest.mark.parametrize("while_draining", [True, False])
+@in_virtual_time
+async def test_delay_requested_during_a_restart_holds(while_draining):
+    handle, runs = await restart_with(Temporary("429", delay=60), while_draining=while_draining)
+
+    assert (len(runs), handle.condition, handle.detail) == (1, Condition.RETRYING, "429")
+    await until(lambda: len(runs) == 2 and handle.works)
+
+
+@pytest.mark.parametrize(
+    ("error", "while_draining"),
+    [(Temporary, True), (Permanent, True), (Temporary, False), (Permanent, False), (Elsewhere, False)],
+)
+@in_virtual_time
+async def test_other_errors_during_a_restart_do_not_prevent_it(error, while_draining):
+    handle, runs = await restart_with(error("closed"), while_draining=while_draining)
+
+    assert runs == [handle.token] * 2 and handle.works and handle.errors is None
+
+
+@in_virtual_time
+async def test_elsewhere_before_a_restart_cancels_the_handler_gives_the_resource_up(monkeypatch):
+    given_up = []
+    monkeypatch.setattr(Handle, "give_up", lambda handle: given_up.append(handle.token))
+
+    handle, runs = await restart_with(Elsewhere("no route"), while_draining=True)
+
+    assert given_up == [handle.token] and len(runs) == 2
+
+
+@in_virtual_time
+async def test_release_during_a_restart_does_not_wait_for_a_delay(caplog):
+    async def script(hold):
+        with contextlib.suppress(asyncio.CancelledError):
+            await stay_open(hold)
+        await asyncio.sleep(0.5)
+        raise Temporary("429", delay=60)
+
+    cluster, handle = await start(script)
+    await until(lambda: handle.works)
+    handle.reconnect()
+    await asyncio.sleep(0.1)
+
+    cluster.remove("r")
+
+    await until(cluster.released)
+    assert "close timed out" not in caplog.text
 
 
 async def fail_in_task_group():

@@ -62,12 +62,13 @@ def test_timeout_starts_when_the_hook_gets_its_thread(unlocked):
     asyncio.run(scenario())
 
 
-def test_hook_that_outlives_its_timeout_is_shown_and_waited_for(unlocked):
+def test_hook_that_outlives_its_timeout_is_shown_and_waited_for(unlocked, caplog):
     async def scenario():
         hold = WatchedHold("a")
         hook = run(CallbackThreads(1), lambda hold: unlocked.wait(), hold, timeout_s=0.01)
 
         await until(lambda: hold.states == [("retrying", "hook timed out; waiting for its thread to return")])
+        assert caplog.messages == ["retrying: hook timed out; waiting for its thread to return"]
         assert not hook.done()
         unlocked.set()
         with pytest.raises(AppFailed, match="timed out after"):
