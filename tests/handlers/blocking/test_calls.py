@@ -68,9 +68,10 @@ def test_hook_that_outlives_its_timeout_is_shown_and_waited_for(unlocked, caplog
         hook = run(CallbackThreads(1), lambda hold: unlocked.wait(), hold, timeout_s=0.01)
 
         await until(lambda: hold.states == [("retrying", "hook timed out; waiting for its thread to return")])
-        assert caplog.messages == ["retrying: hook timed out; waiting for its thread to return"]
+        logged = caplog.text
         assert not hook.done()
         unlocked.set()
+        assert "retrying: hook timed out; waiting for its thread to return resource=a" in logged
         with pytest.raises(AppFailed, match="timed out after"):
             await hook
 
