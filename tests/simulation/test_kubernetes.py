@@ -326,6 +326,34 @@ def test_documented_rename_is_safe_behind_a_network_policy(cluster: SimulatedKub
 
 
 @pytest.mark.parametrize("has_rule", [True, False])
+def test_selected_pods_without_a_sign_of_a_replica_may_hide_a_cluster(
+    cluster: SimulatedKubernetes, monkeypatch: pytest.MonkeyPatch, *, has_rule: bool
+):
+    if not has_rule:
+        monkeypatch.setattr(auto_bootstrap, "check_empty", lambda step, _: step)
+    old = Template(command="python", declares_port=False, has_variables=False)
+    cluster._templates.update(dict.fromkeys(cluster.running(), old))
+    cluster.run(3)
+
+    new = surge(cluster, workload="shop", app="shop", also_selects="orders", is_separated=True)
+    cluster.run(LONGER_THAN_GRACE_S)
+
+    assert has_two_clusters(cluster) != has_rule
+    if has_rule:
+        assert "pod p1, p2, p3 may run a replica" in problem(cluster, new)
+        cluster.heal()
+        run_until(cluster, lambda: cluster.cluster_id(new) == cluster.cluster_ids[0])
+        assert_intact(cluster)
+
+
+def test_selected_pod_that_refuses_connections_does_not_block_the_first_install():
+    with SimulatedKubernetes(1) as cluster:
+        cluster.start_foreign_pod(JOB)
+
+        assert foundings(cluster) == ["formed"]
+
+
+@pytest.mark.parametrize("has_rule", [True, False])
 @pytest.mark.parametrize("has_mesh", [False, True])
 def test_worker_with_the_same_label_is_ignored(
     cluster: SimulatedKubernetes, monkeypatch: pytest.MonkeyPatch, *, has_rule: bool, has_mesh: bool

@@ -297,8 +297,11 @@ def _identities(pods: Collection[Pod]) -> set[tuple[str, tuple[str, ...]]]:
 
 
 async def _with_ports(pods: Collection[Pod], probed: ProbeResults, mine: str) -> list[Pod]:
-    """Return *pods* with the state of the port of each one that is expected and has not responded."""
-    addresses = sorted({*_addresses(expected(pods, mine), mine)} - {""} - probed.found.keys())
+    """Return *pods* with the state of the port of each one that is waited for and has not responded."""
+    awaited = expected(pods, mine)
+    if not probed.cluster_ids:
+        awaited += [pod for pod in pods if pod.role is Role.UNRELATED and pod.is_running]
+    addresses = sorted({*_addresses(awaited, mine)} - {""} - probed.found.keys())
     ports = dict(zip(addresses, await asyncio.gather(*map(check_port, addresses)), strict=True))
     return [replace(pod, port=ports.get(pod.address(mine), Port.UNKNOWN)) for pod in pods]
 
