@@ -11,7 +11,7 @@ import threading
 import time
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import CancelledError, Future, InvalidStateError
-from functools import partial
+from functools import cache, partial
 from typing import Any, AnyStr, TypeVar, cast
 
 from pydrm.agent.events.publishing import Publication
@@ -20,14 +20,33 @@ from pydrm.agent.handles.message import Message
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import Fenced, Temporary
 from pydrm.handlers.blocking.calls import BlockingCalls
+from pydrm.system.log import event, get_logger
 from pydrm.system.threads import Pool, attempt, without_exit
 from pydrm.text.timeouts import Timeout, seconds_of
+
+logger = get_logger(__name__)
 
 T = TypeVar("T")
 
 # How often a thread that waits for the event loop checks the lease. Once it is asked to stop, it has little time.
 _CHECK_S = 1.0
 _CHECK_RELEASING_S = 0.02
+
+# Handlers written for 0.3.0 may keep their own state under these names, so pydrm reads them from the `Hold` only.
+_ADDED_IN_0_4 = frozenset(
+    {
+        "held_back",
+        "last_watermark",
+        "limited",
+        "raise_watermark",
+        "reconnect",
+        "reconnects",
+        "secret",
+        "sends",
+        "wrap_send",
+    }
+)
+_REPLACEABLE = _ADDED_IN_0_4 | {"node", "resource", "token"}
 
 # In a sender or a wrapper, the view that is released to stop only this call.
 _SEND_VIEW: contextvars.ContextVar[BlockingHold | None] = contextvars.ContextVar("pydrm_send_view", default=None)
@@ -59,6 +78,10 @@ class BlockingHold:
         self._senders: Pool | None = None
 
     def __setattr__(self, name: str, value: object) -> None:
+        if name in _REPLACEABLE:
+            _warn_of_hidden_member(name, self._hold.resource.kind)
+            self.__dict__[name] = value
+            return
         # `hold.on_send = send` would only hide the method. An application may add attributes of its own.
         if name[0] != "_" and callable(vars(BlockingHold).get(name)):
             raise AttributeError(f"{name} is a method: call hold.{name}(...) instead of assigning to it")
@@ -67,17 +90,17 @@ class BlockingHold:
     @property
     def resource(self) -> Resource:
         """The definition to hold."""
-        return self._hold.resource
+        return cast(Resource, self.__dict__.get("resource", self._hold.resource))
 
     @property
     def token(self) -> int:
         """The fencing token."""
-        return self._hold.token
+        return cast(int, self.__dict__.get("token", self._hold.token))
 
     @property
     def node(self) -> str:
         """This node's name."""
-        return self._hold.node
+        return cast(str, self.__dict__.get("node", self._hold.node))
 
     @property
     def stays(self) -> bool:
@@ -148,14 +171,14 @@ class BlockingHold:
         *wrapper* must then return, because the resource doesn't reopen until it has.
         """
         if not inspect.iscoroutinefunction(wrapper):
-            thread = BlockingCalls(self._hold, Pool(1, f"pydrm {self.resource.id} wrap_send"))
+            thread = BlockingCalls(self._hold, Pool(1, f"pydrm {self._hold.resource.id} wrap_send"))
             wrapper = partial(self._send_wrapped, thread, wrapper)
         self._call(self._hold.wrap_send, wrapper)
 
     @property
     def sends(self) -> bool:
         """Whether the handler currently accepts data to send."""
-        return self._hold.sends
+        return cast(bool, self.__dict__.get("sends", self._hold.sends))
 
     def on_reconnect(self, reconnector: Callable[[str], object]) -> None:
         """Register *reconnector* for `drm.reconnect`. It is called on the event loop, so it must not block."""
@@ -164,7 +187,7 @@ class BlockingHold:
     @property
     def reconnects(self) -> bool:
         """Whether the handler has a connection that it can replace."""
-        return self._hold.reconnects
+        return cast(bool, self.__dict__.get("reconnects", self._hold.reconnects))
 
     def reconnect(self, why: str = "") -> None:
         """Ask the handler to open a new connection."""
@@ -219,7 +242,7 @@ class BlockingHold:
     @property
     def last_watermark(self) -> float:
         """The time up to which the previous holder may have acted after saving `last_checkpoint`, or 0.0."""
-        return self._call(lambda: self._hold.last_watermark)
+        return self._read("last_watermark", lambda: self._hold.last_watermark)
 
     def raise_watermark(self, until: float, *, patience: float = 0.0) -> None:
         """Record that this node is about to perform all actions due by *until*. Blocks until a quorum has stored it."""
@@ -244,18 +267,22 @@ class BlockingHold:
     @property
     def limited(self) -> bool:
         """Whether `may_request` may block, because the resource's group has a budget or is in a cooldown."""
-        return self._call(lambda: self._hold.limited)
+        return self._read("limited", lambda: self._hold.limited)
 
     @property
     def held_back(self) -> bool:
         """Whether the resource's group is in a cooldown."""
-        return self._call(lambda: self._hold.held_back)
+        return self._read("held_back", lambda: self._hold.held_back)
 
     def hold_back(self, seconds: float, reason: str = "") -> None:
         """Start a cooldown of *seconds* for the resource's group."""
         self._call(self._hold.hold_back, seconds, reason)
 
     # --- from a thread to the event loop -----------------------------------------------------------------------------
+
+    def _read(self, name: str, read: Callable[[], T]) -> T:
+        """Return what the application has assigned to the property *name*, or else call *read* on the event loop."""
+        return cast(T, self.__dict__[name]) if name in self.__dict__ else self._call(read)
 
     def _current(self) -> BlockingHold:
         """Return the view of the send that the calling thread is running, or else this one."""
@@ -304,7 +331,9 @@ class BlockingHold:
                 return future.result()
 
     def _fenced(self) -> Fenced:
-        return Fenced(f"resource {self.resource.id!r} is being released, or no longer held under token {self.token}")
+        return Fenced(
+            f"resource {self._hold.resource.id!r} is being released, or no longer held under token {self._hold.token}"
+        )
 
     # --- on the event loop -------------------------------------------------------------------------------------------
 
@@ -355,7 +384,7 @@ class BlockingHold:
                 self._sends_in_wait = [*(one for one in self._sends_in_wait if not one[0].done()), (job, send)]
                 self._changed.notify_all()
             else:
-                self._senders = self._senders or Pool(1, f"pydrm {self.resource.id} send")
+                self._senders = self._senders or Pool(1, f"pydrm {self._hold.resource.id} send")
                 job = self._start(self._senders, send)
         try:
             result = await asyncio.wrap_future(job)
@@ -367,7 +396,7 @@ class BlockingHold:
         return await result if inspect.isawaitable(result) else result
 
     def _not_sent(self) -> Temporary:
-        return Temporary(f"the handler of resource {self.resource.id!r} is closing; nothing was sent")
+        return Temporary(f"the handler of resource {self._hold.resource.id!r} is closing; nothing was sent")
 
     def _start(self, pool: Pool, function: Callable[[], T]) -> Future[T]:
         self._jobs = {job for job in self._jobs if not job.done()}
@@ -394,7 +423,9 @@ class BlockingHold:
         for function in () if has_returned else functions:
             # Without a thread for it, the handler is still stopped by the shutdown of its sockets.
             with contextlib.suppress(RuntimeError):
-                self._start(Pool(1, f"pydrm {self.resource.id} release", idle_s=0), partial(without_exit, function))
+                self._start(
+                    Pool(1, f"pydrm {self._hold.resource.id} release", idle_s=0), partial(without_exit, function)
+                )
         return [*self._jobs, *(job for view in self._send_views for job in view.release(has_returned=has_returned))]
 
     def end(self) -> None:
@@ -447,3 +478,9 @@ class BlockingMessage:
     ) -> Publication:
         """Publish an event derived from this message, but only while the hold is valid."""
         return self.hold.publish(topic, payload, event_id=event_id, timeout=timeout)
+
+
+@cache
+def _warn_of_hidden_member(name: str, kind: str) -> None:
+    text = "assigning to hold.%s in kind %r hides that member, and has no effect on pydrm; use another name"
+    logger.warning(text, name, kind, extra=event("handler.member_hidden"))
