@@ -248,6 +248,8 @@ def test_details_show_fields_without_likely_secrets(node: tuple[FakeManager, str
         "password": "hunter2",
         "body": "user=ann&password=hunter2&client_secret={env:SECRET}",
         "dsn": "host=db password = 'hunter2 hunter2' port=5432",
+        "extra": "user=ann,password=hunter2",
+        "unclosed": "password='" + "\\n" * 100,
     }
     manager.kept = {"btc": Resource("btc", kind="websocket", **fields)}
     page.goto(url)

@@ -11,7 +11,8 @@ const NOTHING = { why: null, history: [] };
 const SECRET_NAME = /auth|cookie|credential|pass|secret|signature|token|(?<!limit_)key/i;
 const LOGIN = /^(auth|authenticate|login)$/i; // as in {"op": "auth", "args": [...]}
 const REFERENCE = /^(\w+ )?\{(env|file|field):[^{}]*\}$/;
-const PAIR = /(?<![\w.-])([\w.-]+)(\s*=\s*)('(?:\\.|[^'])*'|"(?:\\.|[^"])*"|\{[^}]*\}|[^\s&;]+)/g; // in a form body or a connection string
+// A secret in a form body or a connection string. A backslash matches only one alternative, or an unclosed quote would hang the page.
+const PAIR = new RegExp(String.raw`(?<![\w.-])(?=[\w.-]*?(?:${SECRET_NAME.source})|pwd\b)([\w.-]+\s*=\s*)('(?:\\.|[^'\\])*'|"(?:\\.|[^"\\])*"|\{[^}]*\}|[^\s&;]+)`, "gis");
 const HIDDEN = "[hidden]";
 
 /** The resource whose details are open, and what the node has reported about it. */
@@ -96,8 +97,7 @@ function masked(name, value) {
   if (typeof value !== "string") return value;
   if (/^\s*[[{]\s*["[{]/.test(value) && SECRET_NAME.test(value)) return HIDDEN; // a JSON message, such as a login
   const text = value.includes("://") ? value.replace(/:\/\/.*@/s, `://${HIDDEN}@`).replace(/\?.+/s, `?${HIDDEN}`) : value;
-  return text.replace(PAIR, (pair, key, equals, given) =>
-    ((SECRET_NAME.test(key) || /^pwd$/i.test(key)) && !REFERENCE.test(given) ? `${key}${equals}${HIDDEN}` : pair));
+  return text.replace(PAIR, (pair, start, given) => (REFERENCE.test(given) ? pair : `${start}${HIDDEN}`));
 }
 
 async function loadCheckpoint() {
