@@ -161,6 +161,29 @@ async def test_hang_is_shown_until_the_timeout():
 
 
 @in_virtual_time
+async def test_stuck_resource_names_the_hook():
+    may_return = asyncio.Event()
+
+    async def ignore_cancellation():
+        while not may_return.is_set():
+            with contextlib.suppress(asyncio.CancelledError):
+                await may_return.wait()
+
+    async def script(hold):
+        hold.ready()
+        await run_app(hold, "on_connect 'login'", ignore_cancellation)
+
+    _, handle = await start(script)
+    ending = asyncio.create_task(handle.end(1))
+    await asyncio.sleep(10)
+    shown = handle.condition, handle.detail
+    may_return.set()
+    await ending
+
+    assert shown == (Condition.STUCK, "on_connect 'login' is still running after being cancelled")
+
+
+@in_virtual_time
 async def test_release_finishes_running_calls_and_starts_none():
     cluster, handle = await start()
     hold, log = handle.hold, []
