@@ -9,9 +9,10 @@ import asyncio
 import gc
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
+from typing import Any
 
-__all__ = ["PATIENCE_S", "SteadyClock", "SteadyLoop", "collect_garbage", "until", "wait_until"]
+__all__ = ["PATIENCE_S", "SteadyClock", "SteadyLoop", "assert_cancellable", "collect_garbage", "until", "wait_until"]
 
 # A busy machine may be twenty times slower than a quiet one. A little later pytest prints where each thread stands: see
 # `faulthandler_timeout` in setup.cfg.
@@ -77,3 +78,20 @@ def collect_garbage() -> None:
         return gc.get_stats()[2]["collections"] > before
 
     wait_until(collected)
+
+
+async def assert_cancellable(start: Callable[[], Coroutine[Any, Any, object]], steps: int = 60) -> None:
+    """Cancel a new `start()` after each number of event loop iterations below *steps*. It must never carry on."""
+    for step in range(steps):
+        task = asyncio.create_task(start())
+        for _ in range(step):
+            await asyncio.sleep(0)
+        was_running = task.cancel()
+        for _ in range(steps):
+            await asyncio.sleep(0)
+        is_lost = was_running and not task.cancelled()
+        while task.cancel():
+            await asyncio.sleep(0)
+        assert not is_lost, f"a cancellation after {step} iterations was lost"
+        if not was_running:
+            task.result()

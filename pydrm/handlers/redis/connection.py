@@ -45,7 +45,9 @@ class GuardedConnection(Connection):
             client_name=address.client_name or None,
             protocol=2,
             retry=Retry(NoBackoff(), 0),
-            socket_timeout=timeout_s,
+            # With a timeout, redis-py writes through `asyncio.wait_for`, which can swallow a cancellation on
+            # Python 3.11. The callers limit the handshake and each reply themselves.
+            socket_timeout=None,
         )
         self.writer: asyncio.StreamWriter | None = None
         self._stream: _Protocol | None = None

@@ -1,0 +1,27 @@
+"""`RedisLink` against a real redis-server."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+
+from pydrm.handlers.redis.link import RedisLink
+from pydrm.handlers.redis.server import RedisAddress
+from tests.servers import redis_server
+from tests.waiting import PATIENCE_S, assert_cancellable
+
+
+def test_cancellation_during_the_handshake_is_not_lost(tmp_path: Path) -> None:
+    async def listen(port: int) -> None:
+        hold: Any = Mock()
+        address = RedisAddress("127.0.0.1", port, secure=False, database=1, username="", password="")
+        link = await RedisLink.open(address, hold=hold, timeout_s=PATIENCE_S)
+        try:
+            await link.read()
+        finally:
+            await link.close()
+
+    with redis_server(tmp_path) as server:
+        asyncio.run(assert_cancellable(lambda: listen(server.port)))
