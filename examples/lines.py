@@ -34,7 +34,7 @@ async def hold_lines(hold: Hold, received: asyncio.Queue[str]) -> None:
     reader, writer = await asyncio.open_connection(sock=connection)
     try:
         writer.write(f"{hold.resource.id} {hold.token}\n".encode())
-        while line := await asyncio.wait_for(reader.readline(), TIMEOUT_S):
+        while line := await read_line(reader):
             hold.ready()  # not earlier: the kernel of a server that hangs still accepts connections
             # A line that arrived after the hold was over belongs to the next holder.
             if hold.valid:
@@ -44,6 +44,12 @@ async def hold_lines(hold: Hold, received: asyncio.Queue[str]) -> None:
         raise Temporary(f"the server has been silent for {TIMEOUT_S} s") from None
     finally:
         writer.close()
+
+
+async def read_line(reader: asyncio.StreamReader) -> bytes:
+    # On Python 3.11, `asyncio.wait_for` would swallow a cancellation that arrives together with a line.
+    async with asyncio.timeout(TIMEOUT_S):
+        return await reader.readline()
 
 
 def register(drm: ResourceManager, received: asyncio.Queue[str]) -> None:

@@ -46,6 +46,9 @@ async def hold_mqtt(hold: Hold, received: asyncio.Queue[str]) -> None:
     try:
         async with client:
             await client.subscribe(str(hold.resource["topic"]), qos=1)
+            # aiomqtt waits with `asyncio.wait_for`, which can swallow a cancellation on Python 3.11.
+            if (task := asyncio.current_task()) is not None and task.cancelling():
+                raise asyncio.CancelledError
             hold.ready()
             await received.put(f"{hold.resource['topic']} is held under token {hold.token}")
             async for message in client.messages:

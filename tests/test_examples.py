@@ -10,15 +10,18 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock, patch
 
+import aiomqtt
 import psycopg
 import pytest
 
+from examples.mqtt import hold_mqtt
 from examples.postgres_listen import hold_listen
 from pydrm import Resource
 from pydrm.testing.ports import Ports
 from tests.servers import mosquitto, postgres
-from tests.waiting import PATIENCE_S
+from tests.waiting import PATIENCE_S, until
 
 ROOT = Path(__file__).parent.parent
 
@@ -219,3 +222,22 @@ def test_a_listener_whose_lease_ends_leaves_no_connection_open(tmp_path: Path) -
 
     with postgres(tmp_path) as server:
         asyncio.run(scenario(f"host=127.0.0.1 port={server.port} user=postgres dbname=postgres"))
+
+
+@pytest.mark.slow
+def test_the_mqtt_handler_exits_if_it_is_cancelled_while_it_connects(tmp_path: Path) -> None:
+    async def scenario(port: int) -> None:
+        hold = Mock(resource=Resource("attic", kind="mqtt", host="127.0.0.1", port=port, topic="sensors/attic"))
+        handler = asyncio.create_task(hold_mqtt(hold, asyncio.Queue()))
+        on_connect = aiomqtt.Client._on_connect
+
+        def cancel_on_connect(*arguments: Any) -> None:
+            on_connect(*arguments)
+            handler.cancel()
+
+        with patch.object(aiomqtt.Client, "_on_connect", cancel_on_connect):
+            await until(lambda: handler.done() or hold.ready.called)
+        assert handler.cancelled()
+
+    with mosquitto(tmp_path) as broker:
+        asyncio.run(scenario(broker.port))

@@ -8,16 +8,18 @@ import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from websockets.sync.server import ServerConnection, serve
 
+from examples.lines import hold_lines
 from pydrm import Hold, Message, Resource, ResourceManager
 from pydrm.testing.background import NodeFactory
 from pydrm.testing.ports import Ports
 from tests.docs.pages import ROOT, blocks
 from tests.docs.terminal import Terminal
-from tests.waiting import wait_until
+from tests.waiting import assert_cancellable, wait_until
 
 TESTING = "docs/testing-your-handlers.md"
 
@@ -158,6 +160,22 @@ def test_the_example_of_a_custom_kind_passes_the_example_of_check_kind() -> None
         page["test_lines"](LineServer(ports.reserve()))
 
     assert set(stored) == {b"hello\n"}
+
+
+@pytest.mark.parametrize("where", ["guide", "examples"])
+def test_the_example_of_a_custom_kind_exits_if_a_line_arrives_with_its_cancellation(where: str) -> None:
+    drm = Mock(handler=lambda kind, guarded: lambda handler: handler)
+    page = defined_by(code_of("docs/custom-kinds.md", "def lines"), drm=drm, store=AsyncMock())
+    handler = page["lines"] if where == "guide" else lambda hold: hold_lines(hold, asyncio.Queue())
+
+    async def scenario(server: LineServer) -> None:
+        hold = Mock(resource=Resource("feed", kind="lines", host="127.0.0.1", port=server.port))
+        await server.start()
+        await assert_cancellable(lambda: handler(hold))
+        await server.stop()
+
+    with Ports() as ports:
+        asyncio.run(scenario(LineServer(ports.reserve())))
 
 
 class Database:
