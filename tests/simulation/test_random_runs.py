@@ -146,3 +146,8 @@ def test_delayed_expiry_is_harmless_with_compare_and_set(monkeypatch: pytest.Mon
 
 def replay(seed: int, nodes: int, profile: str) -> str:
     return f"python -m pydrm.testing.simulate --seeds {seed} --nodes {nodes} --profile {profile} --trace"
+
+
+def test_faults_wait_while_there_is_no_pod() -> None:
+    """With this seed, the last pod is deleted just before a fault that needs one."""
+    assert live(140460, profile="fast_replicas").violations == []

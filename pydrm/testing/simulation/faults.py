@@ -145,9 +145,11 @@ class RandomFaults:
         self._over = False
         end = self._cluster.scheduler.now + seconds
         while self._cluster.scheduler.now < end - _SLICE_S / 2:
-            self._use()
+            # A cluster of replicas can lose its last pod, and has none until the next one is created.
+            if self._cluster.nodes:
+                self._use()
             for what, rate in self._rates.items():
-                if self._random.random() < rate * _SLICE_S:
+                if self._random.random() < rate * _SLICE_S and self._cluster.nodes:
                     (getattr(self._voter_faults, what, None) or getattr(self, f"_{what}"))()
             self._restart_batch()
             self._cluster.run(_SLICE_S)
