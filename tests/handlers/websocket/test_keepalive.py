@@ -110,6 +110,7 @@ def test_flooding_server_gets_backpressure() -> None:
         async with serve(behave, "127.0.0.1", 0, ping_interval=None) as server:
             url = f"ws://127.0.0.1:{next(iter(server.sockets)).getsockname()[1]}"
             held = Held(WebsocketKind(callbacks), Resource("r1", kind="websocket", url=url, on_message="wait"))
+            await until(lambda: got)
             before = -1
             while before != sent:
                 before = sent
