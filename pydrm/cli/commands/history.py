@@ -44,6 +44,8 @@ def run_why(arguments: argparse.Namespace) -> Exit:
     for label, text in (("placement", seen["here"]), ("why not open", seen["because"]), ("remedy", seen["remedy"])):
         if text:
             lines.append(f"{label + ':':<14}{text}")
+    if row and row["detail"] not in seen["because"]:
+        lines.append(f"{'detail:':<14}{row['detail']}")
     if row and row["failing_since"]:
         lines.append(f"{'failure:':<14}{': '.join(filter(None, [failure(row), row['cause']]))}")
     if row and (in_s := (row["next_try"] or 0.0) - time.time()) >= 1:

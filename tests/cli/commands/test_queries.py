@@ -563,6 +563,31 @@ def test_why_shows_the_next_attempt_unless_it_is_past(in_s: int, capsys: pytest.
     assert bool(re.search(r"^next attempt: in -?\d+ s$", capsys.readouterr().out, re.MULTILINE)) == (in_s > 0)
 
 
+@pytest.mark.parametrize(
+    ("state", "because", "is_shown"),
+    [
+        ("open", "", True),
+        ("releasing", "waiting for a to close it before another node opens it", True),
+        ("stuck", "a cannot close it: on_trade has run for 10 s", False),
+    ],
+)
+def test_why_shows_the_detail_once(
+    state: str, because: str, is_shown: bool, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """A callback that hangs leaves its resource open, so only the detail says why messages have stopped."""
+    manager = FailingManager()
+    row = manager.resource("fine") | {"state": state, "detail": "on_trade has run for 10 s"}
+    explanation = manager.why("fine") | {"state": state, "because": because}
+    manager.resource, manager.why = lambda _: row, lambda _: explanation
+
+    with served(manager) as url:
+        assert main(["why", "fine", "--admin", url]) == Exit.OK
+
+    output = capsys.readouterr().out
+    assert output.count("on_trade has run for 10 s") == 1
+    assert ("\ndetail:       on_trade has run for 10 s\n" in output) == is_shown
+
+
 def test_exact_id_is_read_without_a_listing(capsys: pytest.CaptureFixture[str]) -> None:
     manager = FailingManager()
     manager.resources = None
