@@ -96,7 +96,7 @@ SAVED: dict[str, Callable[[str], bytes]] = {
 
 def read(name: str, data: bytes, directory: Path) -> object:
     if name.endswith("yaml"):
-        pytest.importorskip("yaml", reason="PyYAML is not installed (pip install pydrm[yaml])")
+        pytest.importorskip("yaml", reason="PyYAML is not installed (pip install 'pydrm[yaml]')")
     path = directory / name
     path.write_bytes(data)
     return SAMPLES[name][0](path)

@@ -9,7 +9,7 @@ from pydrm.kinds.described import CommonFields, DescribedResource, Texts
 
 class RedisStream(DescribedResource):
     """
-    Streams of a Redis server that one node reads. Needs `pip install 'pydrm[redis]'`.
+    Streams of a Redis server that one node reads. Requires the `redis` extra.
 
     Args:
         url: `redis://`, `rediss://` (TLS), `redis+sentinel://` or `rediss+sentinel://`; a template.
@@ -52,7 +52,7 @@ class RedisStream(DescribedResource):
 
 class RedisPubsub(DescribedResource):
     """
-    Channels and patterns of a Redis server that one node subscribes to. Needs `pip install 'pydrm[redis]'`.
+    Channels and patterns of a Redis server that one node subscribes to. Requires the `redis` extra.
 
     Args:
         url: `redis://`, `rediss://` (TLS), `redis+sentinel://` or `rediss+sentinel://`; a template.

@@ -112,7 +112,7 @@ class FileSource(DescribedResource):
     Args:
         path: An absolute path. Any node may hold the source, so the file must be the same on all nodes.
         list: The path to the list in the file. Not needed if the file is a list. Default: "data".
-        format: "json", "jsonl", "yaml", "toml" or "csv". YAML requires `pip install 'pydrm[yaml]'`.
+        format: "json", "jsonl", "yaml", "toml" or "csv". YAML requires the `yaml` extra.
             Default: by file extension.
         encoding: Such as "cp1252". A byte order mark takes precedence. Default: UTF-8.
         max_bytes: The maximum size of the file. Default: 64 MiB.

@@ -30,6 +30,15 @@ def commands() -> Iterator[tuple[str, str]]:
                 yield f"{block.page}:{block.line}", found[1]
 
 
+def test_install_commands_quote_their_extras() -> None:
+    """zsh treats unquoted brackets as a glob, and fails with "no matches found"."""
+    texts = [path.read_text() for path in [*PAGES, *(ROOT / "pydrm").rglob("*.py")]]
+
+    quotes = {quote for text in texts for quote in re.findall(r"pip install (?:--\S+ )?(.?)pydrm\[", text)}
+
+    assert quotes == {"'"}
+
+
 def test_every_documented_command_parses() -> None:
     """In a sentence its arguments may be left out."""
     found = list(commands())

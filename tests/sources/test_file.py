@@ -66,7 +66,7 @@ data:
 def test_json_toml_and_yaml_are_read(tmp_path: Path, name: str, content: Any, fields: dict[str, Any]) -> None:
     """The name of the file decides the format, unless `format` is set."""
     if name.endswith(("yaml", "yml")):
-        pytest.importorskip("yaml", reason="PyYAML is not installed (pip install pydrm[yaml])")
+        pytest.importorskip("yaml", reason="PyYAML is not installed (pip install 'pydrm[yaml]')")
 
     async def scenario() -> None:
         put(tmp_path / name, content)
@@ -178,7 +178,7 @@ def test_without_its_package_yaml_says_what_to_install(tmp_path: Path, monkeypat
         async with manager() as drm:
             await drm.add(source(tmp_path / "list.yaml"))
 
-            await until(lambda: "pip install pydrm[yaml]" in detail(drm))
+            await until(lambda: "pip install 'pydrm[yaml]'" in detail(drm))
 
     run_scenario(scenario)
 
@@ -201,7 +201,7 @@ def test_a_pipe_is_refused_and_does_not_block(tmp_path: Path) -> None:
 
 
 def test_invalid_yaml_tag_changes_nothing(tmp_path: Path) -> None:
-    pytest.importorskip("yaml", reason="PyYAML is not installed (pip install pydrm[yaml])")
+    pytest.importorskip("yaml", reason="PyYAML is not installed (pip install 'pydrm[yaml]')")
 
     async def scenario() -> None:
         put(tmp_path / "list.yaml", "data: !!int ''")
@@ -220,7 +220,7 @@ CIRCLE = "- &r1 {id: r1, kind: idle, itself: *r1}\n"
 @pytest.mark.parametrize("content", ["- &a0 [x]\n" + HALVES, CIRCLE], ids=["a power of two", "a circle"])
 def test_yaml_aliases_that_unfold_to_too_many_values_change_nothing(tmp_path: Path, content: str) -> None:
     """Expanding them would block the loop, and then the next holder's."""
-    pytest.importorskip("yaml", reason="PyYAML is not installed (pip install pydrm[yaml])")
+    pytest.importorskip("yaml", reason="PyYAML is not installed (pip install 'pydrm[yaml]')")
 
     async def scenario() -> None:
         put(tmp_path / "list.yaml", content)

@@ -50,7 +50,7 @@ def test_bom_is_stripped_from_a_response() -> None:
 @pytest.mark.parametrize("format", ["json", "toml", "yaml"])
 def test_bom_is_stripped_from_a_list_file(format: str, tmp_path: Path) -> None:
     if format == "yaml":
-        pytest.importorskip("yaml", reason="PyYAML is not installed (pip install pydrm[yaml])")
+        pytest.importorskip("yaml", reason="PyYAML is not installed (pip install 'pydrm[yaml]')")
     content: dict[str, Any] = {"json": json.dumps({"data": []}), "toml": "data = []", "yaml": "data: []"}
 
     assert read_list(content[format].encode("utf-8-sig"), format, ["data"]).entries == []

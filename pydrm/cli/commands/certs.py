@@ -40,7 +40,7 @@ T = TypeVar("T")
 
 
 def configure_certs(parser: argparse.ArgumentParser) -> None:
-    parser.description = "Manage certificates for TLS between nodes. Requires `pip install pydrm[tls]`."
+    parser.description = "Manage certificates for TLS between nodes. Requires `pip install 'pydrm[tls]'`."
     actions = parser.add_subparsers(dest="action", required=True, metavar="ACTION")
     init = actions.add_parser("init", help="create a CA for a cluster")
     init.add_argument("--cluster", metavar="NAME", help="the cluster's name (default: PYDRM_CLUSTER)")
@@ -66,7 +66,7 @@ def run_certs(arguments: argparse.Namespace) -> Exit:
     except ModuleNotFoundError as error:
         if error.name is None or not error.name.startswith("cryptography"):
             raise
-        raise Failed("this command requires `cryptography`: pip install pydrm[tls]", exit=Exit.FAILURE) from error
+        raise Failed("this command requires `cryptography`: pip install 'pydrm[tls]'", exit=Exit.FAILURE) from error
     match arguments.action:
         case "init":
             return _init(arguments)

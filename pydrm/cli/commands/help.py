@@ -53,7 +53,7 @@ def _print_rich(text: str) -> bool:
 def configure_completion(parser: argparse.ArgumentParser) -> None:
     parser.description = (
         "Print a shell completion script. In bash: pydrm completion bash > "
-        "~/.local/share/bash-completion/completions/pydrm. Requires `pip install pydrm[cli]`."
+        "~/.local/share/bash-completion/completions/pydrm. Requires `pip install 'pydrm[cli]'`."
     )
     parser.add_argument("shell", choices=SHELLS)
     parser.add_argument("--json", action="store_true", help="print JSON")
@@ -74,7 +74,7 @@ def _script(shell: str) -> str:
     try:
         import shtab
     except ModuleNotFoundError as error:
-        raise Failed("this command requires `shtab`: pip install pydrm[cli]", exit=Exit.FAILURE) from error
+        raise Failed("this command requires `shtab`: pip install 'pydrm[cli]'", exit=Exit.FAILURE) from error
     parser = make_parser()
     completers = dict.fromkeys(FILES, shtab.FILE) | dict.fromkeys(DIRECTORIES, shtab.DIRECTORY)
     _complete_paths(parser, completers)

@@ -130,7 +130,7 @@ def _warn_once(id: str, warning: str) -> None:
 # How many Redis Cluster nodes are tried, following redirects, before the attempt fails.
 NODES_MAX = 5
 
-MISSING = "requires the redis package: pip install pydrm[redis]"
+MISSING = "requires the redis package: pip install 'pydrm[redis]'"
 
 
 class ConnectionLost(Temporary):

@@ -129,7 +129,7 @@ def _document(text: str, format: str) -> object:
     try:
         return tomllib.loads(text) if format == "toml" else load_yaml(text.encode())
     except ImportError:
-        raise ValueError("YAML support is not installed here: pip install pydrm[yaml]") from None
+        raise ValueError("YAML support is not installed here: pip install 'pydrm[yaml]'") from None
     except RecursionError:
         raise ValueError("it is too deeply nested") from None
     except Exception as error:  # noqa: BLE001 (PyYAML propagates constructor errors, such as IndexError)

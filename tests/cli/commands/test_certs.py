@@ -200,7 +200,7 @@ def test_without_cryptography_the_error_names_the_extra_to_install(
     monkeypatch.setattr(sys, "meta_path", [Without(), *sys.meta_path])
 
     assert certs("init", "--dir", directory, "--cluster", "orders") == Exit.FAILURE
-    assert "pip install pydrm[tls]" in capsys.readouterr().err
+    assert "pip install 'pydrm[tls]'" in capsys.readouterr().err
     assert not directory.exists()
 
 

@@ -17,7 +17,7 @@ from tests.growth import is_linear
 from tests.sources.build import detail, ids, manager
 from tests.waiting import until
 
-pytest.importorskip("yaml", reason="PyYAML is not installed (pip install pydrm[yaml])")
+pytest.importorskip("yaml", reason="PyYAML is not installed (pip install 'pydrm[yaml]')")
 
 # The kind "idle" accepts only a string as its color.
 ENTRIES = [

@@ -21,7 +21,7 @@ from tests.sources.build import detail, ids, manager, run_scenario
 from tests.waiting import until
 
 yaml_list = pytest.importorskip("pydrm.sources.formats.yaml_loader")
-pytest.importorskip("yaml", reason="PyYAML is not installed (pip install pydrm[yaml])")
+pytest.importorskip("yaml", reason="PyYAML is not installed (pip install 'pydrm[yaml]')")
 
 
 def define(resource: Resource) -> Definition:

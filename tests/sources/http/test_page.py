@@ -45,7 +45,7 @@ def entries(path: str, content_type: str, body: bytes, fields: dict[str, Any]) -
 )
 def test_formats_and_encodings(path: str, content_type: str, body: bytes, fields: dict[str, Any]) -> None:
     if "yaml" in content_type:
-        pytest.importorskip("yaml", reason="PyYAML is not installed (pip install pydrm[yaml])")
+        pytest.importorskip("yaml", reason="PyYAML is not installed (pip install 'pydrm[yaml]')")
 
     assert entries(path, content_type, body, fields) == [{"id": "é"}]
 
