@@ -20,7 +20,7 @@ from typing import Any, Literal
 from pydrm.errors import ConfigurationError
 from pydrm.system.log import event, get_logger
 from pydrm.system.private_files import protect
-from pydrm.system.tls_context import client_named_in, context_of, stamp
+from pydrm.system.tls_context import client_identity, context_of, stamp
 from pydrm.system.token_file import tokens_in
 
 __all__ = ["Access"]
@@ -106,7 +106,7 @@ class Access:
         """
         if not self.is_restricted:
             return "full"
-        if certificate and client_named_in(certificate)[0] == self._cluster:
+        if certificate and client_identity(certificate)[0] == self._cluster:
             return "full"
         scheme, _, token = authorization.partition(" ")
         if scheme.lower() != "bearer":

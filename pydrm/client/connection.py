@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 from urllib.parse import quote, urlsplit
 
 from pydrm.errors import ClusterRefused, ConfigurationError, DrmError, InvalidResource, Unavailable
-from pydrm.system.tls_context import context_of, load_pair, node_named_in
+from pydrm.system.tls_context import context_of, load_pair, node_identity
 from pydrm.system.token_file import tokens_in
 from pydrm.system.unix_socket import connected
 
@@ -213,7 +213,7 @@ class Credentials:
 
     def check_server(self, connected: Any) -> None:
         """Raise Unanswered if the server's certificate is signed by the CA but doesn't identify a node."""
-        if self._ca is not None and not node_named_in(connected.getpeercert())[1]:
+        if self._ca is not None and not node_identity(connected.getpeercert())[1]:
             raise Unanswered("its certificate names no node", reason="unreachable", unsent=True)
 
 

@@ -224,15 +224,15 @@ def _event_store_matches_records(state: State) -> Iterator[str]:
         fresh.set_defunct(name, defunct=is_defunct(state.records.get(name), state.checkpoints.get((name, 0))))
     for name in ("references", "payload_bytes", "dead_on", "defunct"):
         if getattr(kept, name) != getattr(fresh, name):
-            yield f"ledger.{name} is {_short(getattr(kept, name))}, should be {_short(getattr(fresh, name))}"
+            yield f"event_store.{name} is {_short(getattr(kept, name))}, should be {_short(getattr(fresh, name))}"
     for name in ("backlog_lengths", "backlog_bytes", "defunct_lengths", "defunct_bytes"):
         ranking, expected = vars(getattr(kept, name)), vars(getattr(fresh, name))
         if ranking != expected:
-            yield f"ledger.{name} is {_short(ranking)}, should be {_short(expected)}"
+            yield f"event_store.{name} is {_short(ranking)}, should be {_short(expected)}"
     if list(kept.dead.items()) != list(fresh.dead.items()):
-        yield f"ledger.dead is {_short(kept.dead)}, should be {_short(fresh.dead)}"
+        yield f"event_store.dead is {_short(kept.dead)}, should be {_short(fresh.dead)}"
     if kept.topics.patterns != fresh.topics.patterns:
-        yield f"ledger.topics is {_short(kept.topics.patterns)}, should be {_short(fresh.topics.patterns)}"
+        yield f"event_store.topics is {_short(kept.topics.patterns)}, should be {_short(fresh.topics.patterns)}"
     if set(kept.references) != set(kept.events):
         yield "there are events that no delivery or cleanup refers to"
     if (len(kept.by_subscription), kept.by_subscription.digest) != (
@@ -299,7 +299,7 @@ def _check_budgets(state: State) -> Iterator[str]:
         if budget.group != group:
             yield f"the budget of {group} is stored under another name"
         if not budget.limits and not budget.cooldowns:
-            yield f"{group} has a budget without limits and holdbacks"
+            yield f"{group} has a budget without limits and cooldowns"
         durations = [cooldown.duration_ms for cooldown in budget.cooldowns]
         if durations != sorted(set(durations), reverse=True):
             yield f"{group} has redundant cooldowns: {budget.cooldowns}"

@@ -54,17 +54,17 @@ def context_of(protocol: int, *, ca: Path, cert: Path | None, key: Path | None) 
     return context
 
 
-def node_named_in(certificate: Mapping[str, Any]) -> tuple[str, str]:
+def node_identity(certificate: Mapping[str, Any]) -> tuple[str, str]:
     """Return (cluster, node) from a `getpeercert` result, or ("", "") unless it names exactly one node."""
     named = [uri for uri in _uris(certificate) if uri.startswith("pydrm:")]
     found = _NODE.fullmatch(named[0]) if len(named) == 1 else None
     return (found[1], found[2]) if found else ("", "")
 
 
-def client_named_in(certificate: Mapping[str, Any]) -> tuple[str, str]:
+def client_identity(certificate: Mapping[str, Any]) -> tuple[str, str]:
     """Return (cluster, name) of the client or node in a `getpeercert` result, or ("", "")."""
     found = [match for uri in _uris(certificate) if (match := _CLIENT.fullmatch(uri))]
-    return (found[0][1], found[0][2]) if len(found) == 1 else node_named_in(certificate)
+    return (found[0][1], found[0][2]) if len(found) == 1 else node_identity(certificate)
 
 
 def stamp(path: Path) -> object:

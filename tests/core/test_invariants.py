@@ -87,7 +87,7 @@ DAMAGE: dict[str, tuple[Callable[[State], Any], str]] = {
     "a permit that was not counted": (lambda s: s.index.permits.clear(), "index.permits is {}, should be {'g': 1}"),
     "a member that was not counted": (lambda s: s.index.groups.clear(), "index.groups is {}, should be {'g':"),
     "a budget under another's name": (lambda s: s.budgets.put("h", s.budgets["g"]), "is stored under another name"),
-    "a budget of nothing": (lambda s: s.budgets.put("g", Budget("g")), "has a budget without limits and holdbacks"),
+    "a budget of nothing": (lambda s: s.budgets.put("g", Budget("g")), "has a budget without limits and cooldowns"),
     "a holdback that others outlast": (
         lambda s: s.budgets.put("g", Budget("g", cooldowns=(Cooldown(1, 1000), Cooldown(2, 1000)))),
         "has redundant cooldowns",

@@ -286,7 +286,7 @@ class Limiter:
         async with asyncio.TaskGroup() as tasks:
             self._tasks = tasks
             tasks.create_task(self.permits.run(), name="pydrm permits")
-            tasks.create_task(self.cooldowns.run(), name="pydrm holdbacks")
+            tasks.create_task(self.cooldowns.run(), name="pydrm cooldowns")
             tasks.create_task(self._outages.run(), name="pydrm outages")
 
     # --- called by the agent -----------------------------------------------------------------------------------------

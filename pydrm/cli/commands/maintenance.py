@@ -90,8 +90,8 @@ def run_drain(arguments: argparse.Namespace) -> Exit:
 
 
 def _print_left(node: str, left: list[LeftRow]) -> None:
-    goes_on = any(row["goes_on"] for row in left)
-    rest = "; the drain continues" if goes_on else ""
+    continues = any(row["goes_on"] for row in left)
+    rest = "; the drain continues" if continues else ""
     lines = [f"{node} still holds {len(left)} resource{'' if len(left) == 1 else 's'}{rest}:"]
     lines += [f"  {row['id']}: {row['why']}" for row in left[:LISTED_MAX]]
     if len(left) > LISTED_MAX:

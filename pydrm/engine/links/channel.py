@@ -20,7 +20,7 @@ from typing import Any
 import msgspec
 
 from pydrm.errors import DrmError
-from pydrm.system.tls_context import node_named_in
+from pydrm.system.tls_context import node_identity
 
 _RECORD_BYTES_MAX = 16 * 1024
 _HANDSHAKE_ROUNDS = 3
@@ -64,7 +64,7 @@ class Certificate(msgspec.Struct, frozen=True):
     @classmethod
     def of(cls, fields: Mapping[str, Any]) -> Certificate:
         """Build a certificate from the result of `getpeercert`."""
-        cluster, node = node_named_in(fields)
+        cluster, node = node_identity(fields)
         return cls(
             cluster=cluster,
             node=node,

@@ -106,16 +106,16 @@ def left_at(state: State, node: str) -> list[LeftRow]:
             continue
         leaves = departures.get(assignment.key)
         if cordon is None or not cordon.drains:
-            goes_on, why = False, f"{node} is no longer being drained"
+            will_move, why = False, f"{node} is no longer being drained"
         elif leaves is None or leaves.recipient is None:
-            goes_on, why = False, blockers.to(assignment)
+            will_move, why = False, blockers.to(assignment)
         elif leaves.recipient in state.cordons:
-            goes_on, why = False, "only cordoned nodes could take it"
+            will_move, why = False, "only cordoned nodes could take it"
         elif not leaves.is_good:
-            goes_on, why = False, f"all other nodes are at their connection limit for {assignment.group}"
+            will_move, why = False, f"all other nodes are at their connection limit for {assignment.group}"
         else:
-            goes_on, why = True, "it is queued to move"
-        rows.append({"id": assignment.resource, "goes_on": goes_on, "why": why})
+            will_move, why = True, "it is queued to move"
+        rows.append({"id": assignment.resource, "goes_on": will_move, "why": why})
     return rows
 
 

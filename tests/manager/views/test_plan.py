@@ -11,7 +11,7 @@ import pytest
 from pydrm import ResourceManager
 from pydrm.core.commands.nodes import Cordon
 from pydrm.core.commands.resources import Move
-from pydrm.core.decide.placement.stop_plan import goes_on
+from pydrm.core.decide.placement.stop_plan import drain_continues
 from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.state.state import State
 from pydrm.engine import EngineStatus
@@ -93,7 +93,7 @@ def test_resource_stays_on_the_only_node_with_its_label():
     assert planned(built)["problems"] == [f"r1 (and 1 more) would have no holder: {why}"]
     built.apply(Cordon("b", drains=True))
     assert built.settle() == []
-    assert not goes_on(built.state, "b")
+    assert not drain_continues(built.state, "b")
     assert left_at(built.state, "b") == [{"id": id, "goes_on": False, "why": why} for id in ("r1", "r2")]
 
 

@@ -46,7 +46,7 @@ def departure(state: State, node: str) -> list[StopPlan]:
     return [StopPlan(one, recipient, may_leave(candidates, one, recipient)) for one, recipient in leaving]
 
 
-def goes_on(state: State, node: str) -> bool:
+def drain_continues(state: State, node: str) -> bool:
     """
     Return whether any resource of a drained node is moving or can still move.
 

@@ -225,4 +225,4 @@ def test_plan_tolerates_records_that_another_thread_has_removed():
     built.settle()
 
     assert blockers.to(assignment) == "it has just been removed"
-    assert not departure.goes_on(built.state, "forgotten")
+    assert not departure.drain_continues(built.state, "forgotten")

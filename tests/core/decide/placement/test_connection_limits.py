@@ -12,7 +12,7 @@ from pydrm.core.commands.nodes import Cordon
 from pydrm.core.commands.resources import AddResources
 from pydrm.core.decide.placement import rebalance
 from pydrm.core.decide.placement.rebalance_delay import avoided
-from pydrm.core.decide.placement.stop_plan import goes_on
+from pydrm.core.decide.placement.stop_plan import drain_continues
 from pydrm.core.state.records.resource import Resource
 from pydrm.core.state.responses import Done
 from pydrm.core.tables.queue import Queue
@@ -144,7 +144,7 @@ def test_resources_blocked_by_full_nodes_are_not_rescanned_on_each_command(monke
 
     assert built.loads() == {"a": 20, "b": 20, "c": 20}
     assert checked_at == []
-    assert not goes_on(built.state, "c")
+    assert not drain_continues(built.state, "c")
     built.do(SetBudget("g", connections_per_node=25))
     built.settle()
     assert built.loads() == {"a": 25, "b": 25, "c": 10}
