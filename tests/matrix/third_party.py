@@ -86,11 +86,7 @@ class ThirdParty:
     async def _serve_redis(self, reader, writer):
         with contextlib.suppress(ConnectionError, EOFError, asyncio.CancelledError), contextlib.closing(writer):
             number = await self._admit(writer.transport, lambda: writer.is_closing() or reader._eof)
-            while line := await reader.readline():
-                words = [
-                    (await reader.readexactly(int((await reader.readline())[1:]) + 2))[:-2]
-                    for _ in range(int(line[1:]))
-                ]
+            while words := await read_command(reader):
                 writer.write(await self._reply(words))
                 if words[0] == b"SUBSCRIBE":
                     self._publisher = asyncio.create_task(_publish(writer, number))
@@ -112,6 +108,12 @@ class ThirdParty:
                 await asyncio.sleep(int(block_ms) / 1000)
                 return b"*-1\r\n"
         return b"+OK\r\n"
+
+
+async def read_command(reader):
+    """Return the words of the next Redis command, or none at the end of the stream."""
+    count = int((await reader.readline())[1:] or 0)
+    return [(await reader.readexactly(int((await reader.readline())[1:]) + 2))[:-2] for _ in range(count)]
 
 
 async def _publish(writer, number):

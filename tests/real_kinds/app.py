@@ -1,0 +1,116 @@
+"""The application's hooks and callbacks, async and blocking. They record their calls, and fail on request."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import threading
+from collections import Counter
+
+
+class App:
+    """
+    The application's side of one resource.
+
+    Attributes:
+        handled: How often the callback has succeeded for each number.
+        credentials: What the hooks put in the header X-Credentials.
+        next_errors: The exception class that the next "hook" or "callback" raises.
+        is_assigned: True from `on_assigned` until `on_released`.
+    """
+
+    def __init__(self, trace, may_be_cancelled):
+        self.trace = trace
+        self.handled, self.credentials, self.next_errors = Counter(), 0, {}
+        self.is_assigned = False
+        self._may_be_cancelled = may_be_cancelled
+        self._running = 0
+
+    @contextlib.contextmanager
+    def callback(self, message):
+        with self.call("callback", message.hold, number := message.data["n"]):
+            yield
+        if number:
+            self.handled[number] += 1
+
+    @contextlib.contextmanager
+    def hook(self, request):
+        with self.call("hook", request.hold):
+            request.headers["X-Credentials"] = str(self.credentials)
+            yield
+
+    @contextlib.contextmanager
+    def call(self, name, hold, detail=""):
+        """Check the rules that apply to every call, and raise its planned error at the end."""
+        self.trace.note(f"{name} on {hold.node} {detail}")
+        if not self.is_assigned:
+            self.trace.violate(f"{name} ran after on_released")
+        if self._running:
+            self.trace.violate("two calls ran at once")
+        self._running += 1
+        try:
+            yield
+        except asyncio.CancelledError:
+            self.trace.note("cancelled")
+            if not self._may_be_cancelled:
+                self.trace.violate(f"a short {name} was cancelled")
+            raise
+        finally:
+            self._running -= 1
+        error = self.next_errors.pop(name, None)
+        self.trace.note(f"raises {error.__name__}" if error else "returns")
+        if error:
+            raise error("planted")
+
+
+def register(apps, drm):
+    """Register the functions that the resources name. *apps* has the `App` of each resource by its id."""
+    _register_both_forms(apps, lambda name: drm.on_message(name, on_error="retry"), App.callback)
+    _register_both_forms(apps, drm.on_request, App.hook)
+    log_in = _register_both_forms(apps, drm.on_connect, App.hook)
+
+    @drm.on_connect("yield")
+    async def enclose(connect):
+        app = apps[connect.resource.id]
+        await log_in(connect)
+        yield
+        with app.call("cleanup", connect.hold):
+            await asyncio.sleep(app.trace.latency_s())
+
+    @drm.on_message("next")
+    async def next_page(response):
+        return {"params": {"after": response.data["n"]}} if response.data["n"] else {"later": True}
+
+    @drm.on_assigned
+    async def assigned(hold):
+        app = apps[hold.resource.id]
+        # `Link.release` reopens the resource under the same fencing token, which a real release never does.
+        drm._node.agent._checkpoints._final_checkpoints.pop(hold.token, None)
+        await asyncio.sleep(app.trace.latency_s())
+        if app.is_assigned:
+            app.trace.violate("on_released was not called")
+        app.is_assigned = True
+        app.trace.note(f"assigned to {hold.node}")
+
+    @drm.on_released
+    async def released(hold):
+        app = apps[hold.resource.id]
+        with app.call("on_released", hold):
+            app.is_assigned = False
+            await asyncio.sleep(app.trace.latency_s())
+
+
+def _register_both_forms(apps, decorator, method):
+    """Register a *method* of `App` under the names "async" and "def". Return the async function."""
+
+    async def coroutine(argument):
+        with method(app := apps[argument.resource.id], argument):
+            await asyncio.sleep(app.trace.latency_s())
+
+    def plain(argument):
+        with method(app := apps[argument.resource.id], argument):
+            threading.Event().wait(app.trace.latency_s())
+
+    decorator("async")(coroutine)
+    decorator("def")(plain)
+    return coroutine

@@ -1,0 +1,66 @@
+"""
+The built-in kinds on two nodes, with real sockets and threads, under seeded faults and commands.
+
+After each burst of faults, a resource must catch up, use the newest credentials, and show as working. Only odd seeds
+force-close handles. To run other seeds: `PYDRM_SEEDS=100-120 pytest tests/real_kinds -k long`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+
+import pytest
+
+from tests.real_kinds.app import register
+from tests.real_kinds.cluster import run
+from tests.real_kinds.link import Link
+from tests.seeds import seeds
+from tests.waiting import collect_garbage
+
+KINDS = ["websocket", "http_stream", "http_poll", "webhook", "redis_stream", "redis_pubsub"]
+
+# Log events that no brief fault may cause. Records without a name come from asyncio or a library.
+ALARMS = {"resource.close_overdue", "resource.stuck", "resource.exception", "callback.overdue", "node.failed", None}
+
+
+def test_short_run():
+    check(seed=0, copies=2, rounds=4)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", seeds(3))
+def test_long_run(seed):
+    check(seed, copies=3, rounds=12)
+
+
+def check(seed, copies, rounds):
+    collect_garbage()  # asyncio logs the abandoned tasks of earlier tests when they are collected
+
+    violations = run(random_faults, seed, copies, rounds)
+
+    assert not violations, "\n".join(violations)
+
+
+async def random_faults(cluster, seed, copies, rounds):
+    links = [Link(f"{kind}{n}", kind, seed, force_closes=seed % 2 == 1) for kind in KINDS for n in range(copies)]
+    apps = {link.id: link.app for link in links}
+    transport = "picows" if seed % 4 >= 2 else "websockets"
+    a, b = await cluster.start_pair(
+        partial(register, apps), callback_threads=32, close_timeout=2, websocket_transport=transport
+    )
+    await b.uncordon("b")
+    await asyncio.gather(*(link.start(cluster, [a, b]) for link in links))
+
+    await asyncio.gather(*(link.play(rounds) for link in links))
+    await b.remove(*apps)
+    await asyncio.sleep(25)
+    collect_garbage()
+
+    for link in links:
+        link.check_removal()
+    return [f"{link.id} {link.fields}: {violation}" for link in links for violation in link.trace.violations] + [
+        f"{getattr(record, 'resource', record.name)} logged: {cluster.format(record)}"
+        for record in cluster.records
+        if getattr(record, "event_name", None) in ALARMS and record.name != "aiohttp.server"
+    ]
