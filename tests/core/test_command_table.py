@@ -60,6 +60,7 @@ RELEASED = {
     "AddConfigured": (57, 3, "FEW"),
     "RemoveConfigured": (58, 3, "FEW"),
     "NoteFounding": (70, 4, "NONE"),
+    "DiscardDeliveries": (85, 5, "NONE"),
 }
 
 

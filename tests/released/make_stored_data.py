@@ -29,7 +29,7 @@ from msgspec.structs import replace
 from pydrm import Hold, Resource, ResourceManager
 from pydrm.core.codec import encode_entry, encode_request
 from pydrm.core.commands.request import Command
-from pydrm.core.decide.protocol import PROTOCOL, in_force
+from pydrm.core.decide.protocol import PROTOCOL, protocol_active
 from pydrm.engine import SystemHost
 from tests.core.random_log import RandomLog
 from tests.released.receiver import Receiver
@@ -74,7 +74,7 @@ class _LogWithTime(RandomLog):
 
     def _renew(self) -> Command:
         self.wall_ms += self.random.randrange(20_000)
-        return replace(super()._renew(), wall_ms=self.wall_ms if in_force(self.state.settings, 2) else 0)
+        return replace(super()._renew(), wall_ms=self.wall_ms if protocol_active(self.state.settings, 2) else 0)
 
 
 def _random_log() -> list[tuple[bytes, int]]:
