@@ -64,3 +64,6 @@ class Since:
     EVICT_FAILING_BACKLOGS = 5  # an equal share no longer protects a failing subscription
     FAILURE_RECORDS = 5  # since when, where and why a resource is failing
     FAIR_HISTORY = 5  # a full history first evicts the rows that a resource has beyond its latest few
+
+    # Protocol 6: 0.5.0.
+    ORIGIN_SINCE = 6  # a failure record says since when its origin has applied
