@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol
 
-from pydrm.agent.reports.backoff import Backoff
 from pydrm.core.commands.request import Command
 from pydrm.core.state.responses import CommandResponse, Done, Reason, Rejected
 from pydrm.core.state.state import State
 from pydrm.errors import ClusterRefused, DrmError, Outdated, Superseded, Unavailable
+from pydrm.system.backoff import Backoff
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
 

@@ -20,9 +20,9 @@ from pydrm.agent.handles.services import GroupBudget
 from pydrm.agent.lease.early_close import EarlyClose
 from pydrm.agent.lease.fence import Fence
 from pydrm.agent.lease.lease import Lease
-from pydrm.agent.reports.backoff import Backoff
 from pydrm.core.state.records.assignments import AssignmentKey, Condition
 from pydrm.core.state.records.resource import Resource
+from pydrm.system.backoff import Backoff
 from pydrm.system.clock import SystemClock
 from pydrm.testing.held_cluster import HeldCluster
 

@@ -15,7 +15,6 @@ from pydrm.agent.events.due import DueDeliveries
 from pydrm.agent.events.publishing import Publishing
 from pydrm.agent.handles.kind import Kind, Kinds
 from pydrm.agent.handles.services import EventStoreAccess
-from pydrm.agent.reports.backoff import Backoff
 from pydrm.core.commands.nodes import Join
 from pydrm.core.commands.request import Command, Request
 from pydrm.core.commands.resources import AddResources
@@ -27,6 +26,7 @@ from pydrm.core.state.responses import CommandResponse
 from pydrm.core.state.state import State
 from pydrm.engine import SystemHost
 from pydrm.manager.definitions import DefinitionBuilder
+from pydrm.system.backoff import Backoff
 from pydrm.system.clock import SystemClock
 
 __all__ = ["HeldCluster"]

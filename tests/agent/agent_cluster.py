@@ -32,7 +32,6 @@ from pydrm.agent.leader.quarantines import QuarantineWatch
 from pydrm.agent.lease.fence import Fence
 from pydrm.agent.lease.lease import Lease
 from pydrm.agent.move_log import MoveLog
-from pydrm.agent.reports.backoff import Backoff
 from pydrm.core.codec import definition_of, encode_command
 from pydrm.core.commands.budgets import SetBudget
 from pydrm.core.commands.handles import Release, Report
@@ -49,6 +48,7 @@ from pydrm.core.state.responses import CommandResponse, Reason, Rejected
 from pydrm.core.state.state import State
 from pydrm.engine import REQUEST_BYTES_MAX
 from pydrm.errors import ClusterRefused, DrmError, Unavailable
+from pydrm.system.backoff import Backoff
 
 LATENCY_S = 0.003
 

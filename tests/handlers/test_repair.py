@@ -16,9 +16,9 @@ from redis.asyncio import Redis
 from pydrm import ClusterRefused, Hold, Message, Permanent, Resource, ResourceManager, Temporary
 from pydrm.agent.handles import early_attempts
 from pydrm.agent.relay import reconnect
-from pydrm.agent.reports.backoff import Backoff
 from pydrm.handlers.webhook import dispatcher
 from pydrm.handlers.websocket import retry_policy
+from pydrm.system.backoff import Backoff
 from tests.handlers.http_server import site
 from tests.servers import redis_server
 from tests.waiting import until
@@ -277,7 +277,7 @@ def test_idle_time_does_not_count_towards_disable_after() -> None:
 
 def test_history_has_the_close_code_of_a_replaced_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(retry_policy, "UNAUTHORIZED_AFTER_S", 0)
-    monkeypatch.setattr("pydrm.agent.reports.handle_status.STABLE_S", 0)
+    monkeypatch.setattr("pydrm.agent.handles.handle_status.STABLE_S", 0)
 
     async def scenario() -> None:
         account = Account()

@@ -13,7 +13,7 @@ import pytest
 
 import pydrm
 from pydrm import Client, Resource, ResourceManager
-from pydrm.agent.reports import slow_calls
+from pydrm.agent.health import slow_calls
 from pydrm.system.threads import Pool, to_thread
 from pydrm.testing.ports import Ports
 from tests.waiting import PATIENCE_S, until

@@ -16,8 +16,8 @@ from collections.abc import Callable
 from pydrm.agent.budgets.outages import RECOVERY_CONFIRM_S, RECOVERY_INTERVAL_S, end_quarantines, paced
 from pydrm.agent.cluster import Cluster
 from pydrm.agent.handles.handle import Handle
+from pydrm.agent.handles.handle_status import STABLE_S
 from pydrm.agent.handles.kind import Kinds
-from pydrm.agent.reports.handle_status import STABLE_S
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.failures import Origin
 from pydrm.system.clock import Clock

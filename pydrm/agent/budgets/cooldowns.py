@@ -18,12 +18,12 @@ import msgspec
 from msgspec.structs import replace
 
 from pydrm.agent.cluster import Proposer, Retrier
-from pydrm.agent.reports.backoff import Backoff
 from pydrm.agent.reports.truncation import shown
 from pydrm.core.commands.budgets import HoldBack
 from pydrm.core.decide.budgets import COOLDOWN_MS_MAX
 from pydrm.core.state.responses import Rejected
 from pydrm.errors import DrmError
+from pydrm.system.backoff import Backoff
 from pydrm.system.clock import Clock, Random
 from pydrm.system.log import event, get_logger
 

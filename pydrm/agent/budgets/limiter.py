@@ -50,7 +50,6 @@ from pydrm.agent.budgets.shares import Shares, TokenBucket
 from pydrm.agent.budgets.wait_notice import Detailed, WaitNotice
 from pydrm.agent.budgets.widening import ESCALATED_COOLDOWN_S, Widening
 from pydrm.agent.cluster import Cluster
-from pydrm.agent.reports.backoff import Backoff
 from pydrm.core.commands.budgets import Take
 from pydrm.core.decide.budgets import GROUP_CHARACTERS_MAX
 from pydrm.core.state.records.assignments import Assignment, AssignmentKey
@@ -59,6 +58,7 @@ from pydrm.core.state.records.definitions import Definition
 from pydrm.core.state.records.resource import Resource
 from pydrm.errors import DrmError
 from pydrm.monitoring.instruments import Tally
+from pydrm.system.backoff import Backoff
 from pydrm.system.clock import Clock, Random
 from pydrm.system.log import get_logger
 

@@ -16,13 +16,13 @@ from pydrm.agent.budgets.cooldowns import Cooldowns
 from pydrm.agent.budgets.queues import GroupState
 from pydrm.agent.budgets.shares import Shares
 from pydrm.agent.cluster import Cluster, propose_once
-from pydrm.agent.reports.backoff import Backoff
 from pydrm.agent.reports.report_queue import ReportQueue
 from pydrm.core.commands.budgets import Return, ReturnPermits, Take, TakePermits
 from pydrm.core.decide.placement.candidates import Candidates
 from pydrm.core.state.records.assignments import Assignment, AssignmentKey
 from pydrm.core.state.responses import Done
 from pydrm.errors import Unavailable
+from pydrm.system.backoff import Backoff
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
 

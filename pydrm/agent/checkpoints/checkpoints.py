@@ -20,13 +20,13 @@ import msgspec
 from pydrm.agent.checkpoints.waiters import Waiter, fail, resolve
 from pydrm.agent.checkpoints.watermark import RisingWatermark
 from pydrm.agent.cluster import Proposer, Retrier, propose_once
-from pydrm.agent.reports.backoff import Backoff
 from pydrm.agent.reports.report_queue import fitting
 from pydrm.core.commands.handles import Save, SaveCheckpoints
 from pydrm.core.state.records.assignments import AssignmentKey
 from pydrm.core.state.responses import CommandResponse, Done
 from pydrm.core.state.state import State
 from pydrm.errors import DrmError
+from pydrm.system.backoff import Backoff
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
 

@@ -15,10 +15,10 @@ from math import ceil
 
 from pydrm.agent.checkpoints.waiters import Waiter, fail, resolve
 from pydrm.agent.cluster import Proposer, Retrier
-from pydrm.agent.reports.backoff import Backoff
 from pydrm.core.commands.handles import RaiseWatermark
 from pydrm.core.state.responses import Done
 from pydrm.errors import DrmError
+from pydrm.system.backoff import Backoff
 from pydrm.system.clock import Clock
 
 _OVER = "the hold has ended because this node lost its lease"

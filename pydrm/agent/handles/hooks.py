@@ -14,8 +14,8 @@ import inspect
 from collections.abc import Awaitable, Callable
 
 from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.redaction import loggable
 from pydrm.agent.handles.run import AppFailed, AtRelease, run_app
-from pydrm.agent.reports.redaction import loggable
 from pydrm.agent.reports.truncation import message_of
 from pydrm.errors import ConfigurationError, Fenced, HandlerError, Permanent
 from pydrm.system.log import event, get_logger

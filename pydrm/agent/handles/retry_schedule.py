@@ -14,18 +14,18 @@ from typing import Any
 import attrs
 
 from pydrm.agent.budgets.limiter import Gate
+from pydrm.agent.handles.bugs import is_lost_connection
 from pydrm.agent.handles.failure import Decision, Step, decide
+from pydrm.agent.handles.handle_status import HandleStatus
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.run import HandlerFailed
 from pydrm.agent.handles.running_call import Releasing
 from pydrm.agent.handles.watched_run import ClosedEarly
 from pydrm.agent.reconcile import HandleStage
-from pydrm.agent.reports.backoff import Backoff
-from pydrm.agent.reports.bugs import is_lost_connection
-from pydrm.agent.reports.handle_status import HandleStatus
 from pydrm.agent.reports.truncation import Errors, shown
 from pydrm.core.state.records.assignments import Condition
 from pydrm.errors import Fenced, Temporary
+from pydrm.system.backoff import Backoff
 from pydrm.system.clock import Clock
 
 # A custom handler that raises twice in a row within this time after `ready`, without a message, is shown as retrying.

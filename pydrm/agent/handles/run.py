@@ -22,12 +22,12 @@ from typing import Any
 
 import attrs
 
+from pydrm.agent.handles.bugs import log_bug
 from pydrm.agent.handles.failure import FailedAttempt, Origin
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.kind import Kind
+from pydrm.agent.handles.redaction import loggable, without_secrets
 from pydrm.agent.handles.running_call import NotCalled, Releasing
-from pydrm.agent.reports.bugs import log_bug
-from pydrm.agent.reports.redaction import loggable, without_secrets
 from pydrm.agent.reports.truncation import message_of
 from pydrm.errors import Fenced, HandlerError, Temporary
 from pydrm.system.log import event, get_logger

@@ -14,11 +14,11 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Generic, Protocol, TypeVar
 
 from pydrm.agent.cluster import Proposer, Retrier
-from pydrm.agent.reports.backoff import Backoff
 from pydrm.core.codec import encoded_bytes
 from pydrm.core.commands.request import Command
 from pydrm.core.state.responses import Done
 from pydrm.errors import DrmError
+from pydrm.system.backoff import Backoff
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
 

@@ -11,11 +11,11 @@ import asyncio
 from collections.abc import Callable, Iterable
 
 from pydrm.agent.cluster import Cluster
-from pydrm.agent.reports.backoff import Backoff
 from pydrm.agent.reports.report_queue import ReportQueue
 from pydrm.core.commands.handles import Failure, GiveUp, HandleRef, HandleReport, Release, Report
 from pydrm.core.decide.handles import failing_after
 from pydrm.core.state.records.assignments import AssignmentKey, Phase
+from pydrm.system.backoff import Backoff
 from pydrm.system.clock import Clock, Random
 
 BATCH_DELAY_S = 0.003

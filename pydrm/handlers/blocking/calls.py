@@ -20,9 +20,9 @@ from functools import partial
 from typing import Any
 
 from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.redaction import loggable
 from pydrm.agent.handles.run import CURRENT_CALL, Call
 from pydrm.agent.handles.running_call import NotCalled, Releasing
-from pydrm.agent.reports.redaction import loggable
 from pydrm.errors import Fenced
 from pydrm.handlers.delivery.log_fields import log_fields
 from pydrm.system.log import event, get_logger

@@ -19,9 +19,9 @@ import attrs
 from pydrm.agent.handles.failure import RETRIED_CALLBACK, FailedAttempt, Step, decide
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.message import Message
+from pydrm.agent.handles.redaction import loggable, without_secrets
 from pydrm.agent.handles.run import is_failure
 from pydrm.agent.handles.running_call import NotCalled, lost_sends
-from pydrm.agent.reports.redaction import loggable, without_secrets
 from pydrm.errors import ClusterRefused, ConfigurationError, Elsewhere, Fenced, Reconnect, Unavailable
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.log_fields import log_fields

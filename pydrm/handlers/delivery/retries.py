@@ -16,11 +16,11 @@ import attrs
 
 from pydrm.agent.handles.failure import Decision, FailedAttempt
 from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.redaction import loggable, without_secrets
 from pydrm.agent.handles.run import described
-from pydrm.agent.reports.backoff import Backoff
-from pydrm.agent.reports.redaction import loggable, without_secrets
 from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
 from pydrm.handlers.delivery.log_fields import log_fields
+from pydrm.system.backoff import Backoff
 from pydrm.system.clock import Clock, Random
 from pydrm.system.log import event
 

@@ -22,9 +22,9 @@ import attrs
 
 from pydrm.agent.handles.failure import FailedAttempt
 from pydrm.agent.handles.hold import Hold
-from pydrm.agent.reports.backoff import Backoff
 from pydrm.handlers.delivery.bursts import free_space
 from pydrm.handlers.redis.server import CommandRefused, ConnectionLost, Moved, RedisAddress
+from pydrm.system.backoff import Backoff
 from pydrm.system.clock import Clock, Random
 
 if TYPE_CHECKING:

@@ -170,7 +170,7 @@ def _can_rebalance(state: State, loads: Mapping[str, int], *, are_alike: bool) -
     """
     Return whether a resource should move to a less loaded node.
 
-    A resource stays in place while it has a failure record from a live node (see `pydrm.agent.reports.stability`), or
+    A resource stays in place while it has a failure record from a live node (see `pydrm.agent.health.stability`), or
     if an operator moved it there, or to prevent oscillation. If nodes differ in capabilities or capacity,
     `invariants.check` verifies the balance.
     """

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from pydrm.agent.events.deliveries import Deliveries
 from pydrm.agent.events.due import DueDeliveries
-from pydrm.agent.reports.backoff import Backoff
 from pydrm.core.commands.event_store import ClaimDeliveries, Publish, SettleDeliveries, Verdict
 from pydrm.core.commands.request import Command, Request
 from pydrm.core.commands.resources import AddResources
@@ -21,6 +20,7 @@ from pydrm.core.state.records.events import Delivery
 from pydrm.core.state.responses import CommandResponse
 from pydrm.core.state.state import State
 from pydrm.errors import DiskFailed, Fenced, Unavailable
+from pydrm.system.backoff import Backoff
 from pydrm.system.clock import SystemClock
 from tests.core.build import Cluster, cluster, define
 

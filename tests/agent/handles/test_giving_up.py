@@ -7,10 +7,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
+from pydrm.agent.handles.handle_status import STABLE_S
 from pydrm.agent.handles.hold import Hold
+from pydrm.agent.health.stability import RETENTION_S
 from pydrm.agent.leader.quarantines import QuarantineWatch
-from pydrm.agent.reports.handle_status import STABLE_S
-from pydrm.agent.reports.stability import RETENTION_S
 from pydrm.core.commands.handles import GiveUp
 from pydrm.core.commands.resources import EndQuarantine
 from pydrm.core.state.changes import Defined, Undefined

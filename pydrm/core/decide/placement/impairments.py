@@ -5,7 +5,7 @@ Such a node gives up its resources and then looks idle, so placement by load alo
 
     Rule 1.  A node that gives up on a resource is excluded from rebalancing until it has assessed the failure.
     Rule 2.  Only the node itself can determine whether it still fails while other nodes succeed, so it reports the
-             result in `Assess`. `agent.reports.self_check` has the criteria.
+             result in `Assess`. `agent.health.self_check` has the criteria.
     Rule 3.  An impaired node keeps its working resources. It gets only resources that no other node can hold or open.
     Rule 4.  It may request one resource as a trial. It stays impaired until it reports otherwise, even after a restart.
 

@@ -19,7 +19,7 @@ from sentry_sdk.transport import Transport
 from websockets import ConnectionClosedError
 
 from pydrm import Hold, HttpPoll, HttpStream, Permanent, Resource, ResourceManager, Temporary, Websocket
-from pydrm.agent.reports import bugs
+from pydrm.agent.handles import bugs
 from tests.handlers.http_server import says, site
 from tests.waiting import until
 

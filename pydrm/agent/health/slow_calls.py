@@ -19,7 +19,7 @@ from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
 from pydrm.text.doc_pages import see
 
-logger = get_logger(__name__)
+logger = get_logger("pydrm.agent.reports.slow_calls")
 
 CHECK_INTERVAL_S = 5.0
 

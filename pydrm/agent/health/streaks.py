@@ -24,9 +24,9 @@ from msgspec.structs import replace
 from pydrm.agent.cluster import Cluster
 from pydrm.agent.handles.early_attempts import has_schedule
 from pydrm.agent.handles.handle import Handle
+from pydrm.agent.handles.handle_status import STABLE_S
 from pydrm.agent.handles.retry_schedule import SOON_S
 from pydrm.agent.reconcile import HandleStage
-from pydrm.agent.reports.handle_status import STABLE_S
 from pydrm.core.commands.handles import Streak
 from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since

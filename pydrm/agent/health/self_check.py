@@ -29,8 +29,8 @@ import attrs
 
 from pydrm.agent.cluster import Cluster, propose_once
 from pydrm.agent.handles.handle import Handle
+from pydrm.agent.handles.handle_status import STABLE_S
 from pydrm.agent.handles.hold import Probe
-from pydrm.agent.reports.handle_status import STABLE_S
 from pydrm.core.command_table import supports
 from pydrm.core.commands.nodes import Assess
 from pydrm.core.decide.placement.candidates import Candidates
@@ -42,7 +42,7 @@ from pydrm.errors import DrmError
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
 
-logger = get_logger(__name__)
+logger = get_logger("pydrm.agent.reports.self_check")
 
 CHECK_S = 1.0
 PROBE_TIMEOUT_S = 5.0

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pydrm.agent.reports.backoff import Backoff
+from pydrm.system.backoff import Backoff
 
 
 class FixedRandom:

@@ -17,8 +17,8 @@ import asyncio
 
 from pydrm.agent.cluster import Cluster
 from pydrm.agent.handles.handle import Handle
+from pydrm.agent.handles.handle_status import STABLE_S
 from pydrm.agent.reconcile import HandleStage
-from pydrm.agent.reports.handle_status import STABLE_S
 from pydrm.system.clock import Clock
 
 # Longer than most rolling deploys. A resource is interrupted for an attempt on another node at most once in this

@@ -10,7 +10,7 @@ import pytest
 
 from pydrm import Message
 from pydrm.agent.handles.hold import Hold
-from pydrm.agent.reports.slow_calls import LOST, SLOW, SLOW_CALL_S
+from pydrm.agent.health.slow_calls import LOST, SLOW, SLOW_CALL_S
 from pydrm.core.state.records.assignments import Condition
 from pydrm.handlers.delivery.callbacks import call
 from pydrm.handlers.delivery.counters import Counts

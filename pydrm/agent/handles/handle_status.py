@@ -45,7 +45,7 @@ class HandleStatus:
         condition, detail, next_try_ms: The status to report; see `core.state.records.assignments.Holder`.
         own_detail: The detail without what was passed to `waiting`.
         stall, stall_ms: What the running handler is going to retry, or "", and when. They only affect the status.
-        proven: Whether the cluster may forget which nodes gave the resource up; see `reports.stability`.
+        proven: Whether the cluster may forget which nodes gave the resource up; see `health.stability`.
         failing_s: How long it had been failing when it was given up, or 0 if the failure count was the cause.
         fault: Where and how it last failed. None if it hasn't, or if a request has succeeded since.
         errors: The errors since it was last open for `STABLE_S`, or None.

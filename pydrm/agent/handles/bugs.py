@@ -11,12 +11,12 @@ from traceback import walk_tb
 from weakref import WeakKeyDictionary
 
 from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.redaction import loggable
 from pydrm.agent.handles.running_call import Releasing
-from pydrm.agent.reports.redaction import loggable
 from pydrm.errors import DrmError
 from pydrm.system.log import event, get_logger
 
-logger = get_logger(__name__)
+logger = get_logger("pydrm.agent.reports.bugs")
 
 LOG_INTERVAL_S = 600.0
 
