@@ -41,7 +41,7 @@ def test_only_documented_names_are_added_to_the_list():
         "$ pydrm add",
     ]
     internal = [
-        "pydrm.Hold.untested",
+        "pydrm.Hold.stalled",
         "pydrm.testing.simulation.raft_judge",
         "pydrm.testing.simulation.host.SimHost.starve(seconds=)",
         "the logger pydrm.engine.replica",

@@ -185,9 +185,9 @@ class Customers(SimulatedCluster):
             await self.third_party.leave(host)
             await customer.connect(host.name)
 
-        hold.probe = connect
+        hold._state.probe = connect
         await connect()
-        hold.probe = None
+        hold._state.probe = None
         reply = customer.reply(host.name)
         if reply.status == 200:
             customer.served[hold.resource.id].append(self.scheduler.now)

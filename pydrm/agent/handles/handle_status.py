@@ -137,7 +137,7 @@ class HandleStatus:
     @property
     def healthy_since(self) -> float | None:
         """When it was opened, if it is open and the third party has responded; None otherwise."""
-        works = self.condition is Condition.OPEN and self.hold is not None and not self.hold.untested
+        works = self.condition is Condition.OPEN and self.hold is not None and not self.hold._state.untested
         return self.opened_at if works else None
 
     @property

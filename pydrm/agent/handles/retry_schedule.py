@@ -102,8 +102,8 @@ class RetrySchedule:
         attempt, error, decision = failure.attempt, failure.error, decide(failure.attempt)
         cause = attempt.cause or _DEFAULT_CAUSES[decision.step]
         logged = failure.exc_info(hold) if attempt.error is error else None
-        hold.last_failure = attrs.evolve(attempt, cause=cause, error=None)
-        hold.early.postpone(decision.not_before_s)
+        hold._state.last_failure = attrs.evolve(attempt, cause=cause, error=None)
+        hold._state.early.postpone(decision.not_before_s)
         self._count_early_failure(status, error, decision, hold)
         if decision.step is Step.REOPEN:
             return self._reconnects(status, cause, attempt.wait_s), None
@@ -137,7 +137,7 @@ class RetrySchedule:
             self._early_failures = 0
             status.stalled("")
 
-        cause = hold.last_failure.cause if hold.last_failure is not None else status.own_detail
+        cause = hold._state.last_failure.cause if hold._state.last_failure is not None else status.own_detail
         status.stalled(f"the handler keeps failing soon after it is ready: {cause}")
         return until_progress()
 
@@ -183,14 +183,14 @@ class RetrySchedule:
             self.start_timer(status)
             # Early attempts don't count, or frequent requests for them would cause a quarantine.
             least = self._give_up_after if decision.step is Step.MOVE else 0
-            self._failures = max(self._failures + (not hold.early.is_early), least)
+            self._failures = max(self._failures + (not hold._state.early.is_early), least)
             gives_up = status.stage is HandleStage.LIVE and 0 < self._give_up_after <= self._failures
             delay = max(delay, DECISION_S if gives_up else 0.0)
         else:
             self.stop_timer()
         status.report_failure(Condition.RETRYING, detail, error, delay)
         if gives_up:
-            hold.early.postpone(DECISION_S)
+            hold._state.early.postpone(DECISION_S)
             status.give_up()
         return delay
 
@@ -233,7 +233,7 @@ class RetrySchedule:
         )
 
     def _has_progressed(self, hold: Hold, opened_at: float) -> bool:
-        last_at = hold.meter.last_at
+        last_at = hold._state.meter.last_at
         return (last_at is not None and last_at >= opened_at) or self._clock.now() - opened_at >= SOON_S
 
     def _reset_if_stable(self, status: HandleStatus) -> bool:

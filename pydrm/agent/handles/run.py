@@ -134,7 +134,7 @@ async def run_app(
         Releasing: The hold is being released, and the code was not called.
         Fenced: The hold has ended. If it is `NotCalled`, the code was not called.
     """
-    running = hold.running_call
+    running = hold._state.running_call
     call = None if is_handler else Call(hold, label, timeout_s, at_release is AtRelease.CLEANUP)
     if at_release is not AtRelease.CLEANUP:
         if not hold.valid:

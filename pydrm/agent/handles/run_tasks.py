@@ -111,5 +111,5 @@ class RunTasks:
                 break
             if not self._is_wanted:
                 return
-        await hold.early.turn()
+        await hold._state.early.turn()
         await restart(self)

@@ -143,13 +143,13 @@ class SelfCheck:
         # A resource that has already failed on every node is no new evidence, unless it has worked since.
         if resource == self.trial or (self._node, self._incarnation()) not in assignment.failed:
             third_party = self._third_party_of(record.definition)
-            now, failure = self._clock.now(), handle.hold.last_failure
+            now, failure = self._clock.now(), handle.hold._state.last_failure
             in_app = failure is not None and failure.in_app
             began = now - handle.failing_s
             counts = not in_app or any(case.in_app and _works_elsewhere(case, began) for case in self._cases.values())
             self._cases.pop(resource, None)
             self._cases[resource] = _Case(
-                resource, third_party, handle.detail or "failed", handle.hold.probe, now, in_app, counts
+                resource, third_party, handle.detail or "failed", handle.hold._state.probe, now, in_app, counts
             )
             if len(self._cases) > _CASES_MAX:
                 del self._cases[next(iter(self._cases))]
@@ -235,7 +235,7 @@ class SelfCheck:
             record, since = self._cluster.state.records.get(handle.key[0]), handle.healthy_since
             if record is not None and since is not None and (handle.stable or not stable):
                 if record.definition.topics and handle.hold is not None:
-                    since = handle.hold.meter.last_at or since
+                    since = handle.hold._state.meter.last_at or since
                 third_party = self._third_party_of(record.definition)
                 worked[third_party] = max(since, worked.get(third_party, since))
         return worked

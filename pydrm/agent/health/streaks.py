@@ -120,7 +120,7 @@ class Streaks:
         opened_at = handle.healthy_since
         if handle.stage is not HandleStage.LIVE or handle.hold is None or opened_at is None:
             return
-        kind, message_at = handle.hold.resource.kind, handle.hold.meter.last_at
+        kind, message_at = handle.hold.resource.kind, handle.hold._state.meter.last_at
         progresses = (message_at is not None and message_at >= opened_at) or self._clock.now() - opened_at >= SOON_S
         is_proven = handle.stable and (progresses or not self._failed_while_open(handle))
         if is_proven or has_schedule(kind) or kind.startswith("source."):

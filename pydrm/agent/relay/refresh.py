@@ -207,13 +207,13 @@ async def refresh(agent: Agent, order: Order) -> OrderResponse:
     hold = handle.hold if handle is not None else None
     if handle is not None and hold is not None and hold.resource.kind == _POLL:
         # Created on demand, because a node may hold tens of thousands of polls.
-        hold.refreshes = hold.refreshes or PendingRefreshes()
-        hold.early.request(works=handle.works)
-    if hold is None or hold.refreshes is None:
+        hold._state.refreshes = hold._state.refreshes or PendingRefreshes()
+        hold._state.early.request(works=handle.works)
+    if hold is None or hold._state.refreshes is None:
         return OrderResponse("not-held")
     try:
         async with asyncio.timeout(min(order.timeout_s, TIMEOUT_S_MAX)):
-            result = await hold.refreshes.request(order.force)
+            result = await hold._state.refreshes.request(order.force)
     except TimeoutError:
         return OrderResponse("unknown")
     except Permanent as error:

@@ -169,7 +169,7 @@ def _started(hold: Hold, call: Call | None, key: object) -> None:
 
 def _log_outcome(job: Future[object], hold: Hold, label: str) -> None:
     """Log what became of a thread that was asked to stop."""
-    is_callback = bool(label) or hold.running_call.is_running
+    is_callback = bool(label) or hold._state.running_call.is_running
     name = label or ("on_message" if is_callback else "the handler")
     if not job.done():
         text = "a thread of %s is still running after the lease has ended, and is no longer waited for"

@@ -129,12 +129,12 @@ async def call(
     hold = message.hold
     if callback is None:
         drop_if_fenced(hold, counts)
-        hold.meter.record(counts.now())
+        hold._state.meter.record(counts.now())
         return None
     if isinstance(callback, Retried):
         reconnects = Reconnect in let_through
         return await _call_until_done(callback, message, counts, logger, describe, reconnects, continues)
-    if hold.running_call.stops_messages and not continues:
+    if hold._state.running_call.stops_messages and not continues:
         await _until_cancelled()
     begun = _begin(hold, counts, is_new=not continues)
     try:
@@ -147,7 +147,7 @@ async def call(
         if not is_failure(hold, "a callback", error):
             raise
         counts.callback_failures += 1
-        hold.meter.errors += 1
+        hold._state.meter.errors += 1
         _log_failure(hold, logger, error, consequence or f"{describe(message)} is not redelivered ({_HINT})")
         raise CallbackFailed(FailedAttempt.in_callback(error)) from None
     finally:
@@ -167,8 +167,8 @@ async def _call_until_done(
     hold = message.hold
     retries: Retries | None = None
     try:
-        while not hold.running_call.is_closing or (
-            retries is None and (continues or not hold.running_call.stops_messages)
+        while not hold._state.running_call.is_closing or (
+            retries is None and (continues or not hold._state.running_call.stops_messages)
         ):
             begun = _begin(hold, counts, is_new=not continues and retries is None)
             lost_sends.set(lost := list[tuple[int, Exception]]())
@@ -179,7 +179,7 @@ async def _call_until_done(
             except BaseException as error:
                 if not is_failure(hold, "a callback", error) or (reconnects and isinstance(error, Reconnect)):
                     raise
-                hold.meter.errors += 1
+                hold._state.meter.errors += 1
                 attempt = FailedAttempt.in_callback(error)
                 decision = decide(attempt, RETRIED_CALLBACK)
                 if decision.step is Step.SKIP:
@@ -195,8 +195,8 @@ async def _call_until_done(
                 delay_s = retries.failed(error, attempt, decision)
             finally:
                 _end(hold, counts, begun)
-            await hold.early.wait(callback.clock.sleep(delay_s))
-            hold.early.served()
+            await hold._state.early.wait(callback.clock.sleep(delay_s))
+            hold._state.early.served()
         await _until_cancelled()
     except (Fenced, asyncio.CancelledError):
         if retries is not None:
@@ -212,18 +212,18 @@ def _begin(hold: Hold, counts: Counts, *, is_new: bool) -> float:
     hold.call_begins()
     begun = counts.now()
     if is_new:
-        hold.meter.record(begun)
+        hold._state.meter.record(begun)
     # Check as late as possible: a process frozen after this check resumes with a stale fencing token.
     if not hold.valid:
         hold.call_ends()
         raise _late(hold, counts)
-    hold.running_call.begin()
+    hold._state.running_call.begin()
     return begun
 
 
 def _end(hold: Hold, counts: Counts, begun: float) -> None:
     counts.callback_seconds.record(counts.now() - begun)
-    hold.running_call.end()
+    hold._state.running_call.end()
     hold.call_ends()
 
 

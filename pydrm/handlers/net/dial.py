@@ -41,9 +41,9 @@ async def dial(
         Fenced: The hold ended.
     """
     connect = partial(_dial, host, port, timeout_s, look_up or resolve)
-    hold.probe = partial(_probe, connect)
+    hold._state.probe = partial(_probe, connect)
     sock = await connect(partial(hold.guard, shared=shared))
-    hold.probe = None
+    hold._state.probe = None
     return sock
 
 

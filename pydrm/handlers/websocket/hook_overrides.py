@@ -19,7 +19,12 @@ from pydrm.handlers.websocket.endpoint import Endpoint, message_text, url_parts
 def connect_of(endpoint: Endpoint, hold: Hold) -> Connect:
     """Build the `Connect` object for a hook from the rendered definition."""
     return Connect(
-        endpoint.url, dict(endpoint.headers), list(endpoint.subscribe), hold, endpoint.options.max_age_s, hold.rejected
+        endpoint.url,
+        dict(endpoint.headers),
+        list(endpoint.subscribe),
+        hold,
+        endpoint.options.max_age_s,
+        hold._state.rejected,
     )
 
 

@@ -49,10 +49,10 @@ def held_by(host: Host, third_party: SimThirdParty, random: Random, clock: Clock
             hold.guard(cast(socket.socket, connection))
             # A node may run a version that has no probes.
             if hasattr(hold, "probe"):
-                hold.probe = partial(third_party.probe, host)
+                hold._state.probe = partial(third_party.probe, host)
             await connection.connect()
             if hasattr(hold, "probe"):
-                hold.probe = None
+                hold._state.probe = None
             await asyncio.sleep(random.random() * (1.0 if mood() == "slow" else 0.01))
             if mood() == "raises" and random.random() < 0.3:
                 raise RuntimeError("simulated handler failure")

@@ -155,7 +155,7 @@ class SimPoster:
             try:
                 await self.outside.leave(self.host, post.timeout_s)
             except ConnectionError as error:
-                hold.probe = partial(self.outside.leave, self.host)
+                hold._state.probe = partial(self.outside.leave, self.host)
                 raise RequestFailed(str(error), sent=False) from None
         if receiver.refuses:
             raise RequestFailed("the receiver refused the connection", sent=False)

@@ -116,15 +116,15 @@ def test_after_a_failure_the_hold_has_a_probe_for_the_same_address() -> None:
             with pytest.raises(ConnectionRefusedError):
                 await dial(hold, *server.getsockname(), timeout_s=10)
             with pytest.raises(ConnectionRefusedError):
-                await hold.probe()
+                await hold._state.probe()
 
             server.listen()
-            await hold.probe()
+            await hold._state.probe()
             with server.accept()[0] as accepted:
                 assert accepted.recv(1) == b""
             assert len(hold.sockets) == 1
 
             with await dial(hold, *server.getsockname(), timeout_s=10):
-                assert hold.probe is None
+                assert hold._state.probe is None
 
     asyncio.run(scenario())
