@@ -24,13 +24,16 @@ from pydrm.agent.events.deliveries import Deliveries
 from pydrm.agent.events.due import DueDeliveries
 from pydrm.agent.events.publishing import Publishing
 from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.hooks import HoldHooks
 from pydrm.agent.handles.kind import Kinds
+from pydrm.agent.handles.launcher import Handlers
 from pydrm.agent.handles.secret_policy import SecretPolicy
 from pydrm.agent.handles.services import EventStoreAccess
 from pydrm.agent.leader.budgets import BudgetWatch
 from pydrm.agent.leader.quarantines import QuarantineWatch
 from pydrm.agent.lease.fence import Fence
 from pydrm.agent.lease.lease import Lease
+from pydrm.agent.local_node import AgentSettings, LocalNode
 from pydrm.agent.move_log import MoveLog
 from pydrm.core.codec import definition_of, encode_command
 from pydrm.core.commands.budgets import SetBudget
@@ -191,19 +194,14 @@ class AgentNode:
         deliveries = Deliveries(
             name, lambda: self.agent.incarnation, self, DueDeliveries(), clock=clock, backoff=lambda: Backoff(rng)
         )
+        hooks = options.pop("hooks", HoldHooks())
         self.agent = Agent(
-            name,
-            self,
-            self.lease,
-            self.fence,
-            kinds,
-            clock=clock,
-            random=rng,
-            event_store=EventStoreAccess(deliveries, Publishing(self, lambda: "from-the-test")),
-            shares=self.shares,
-            readable=SecretPolicy(),
-            move_log=MoveLog(name),
-            **{**SETTINGS, **options},
+            LocalNode(name, self, self.lease, self.fence, clock, rng, AgentSettings(**{**SETTINGS, **options})),
+            Handlers(
+                kinds, EventStoreAccess(deliveries, Publishing(self, lambda: "from-the-test")), SecretPolicy(), hooks
+            ),
+            self.shares,
+            MoveLog(name),
         )
         self.task = asyncio.create_task(self.agent.run())
 

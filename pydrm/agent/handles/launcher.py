@@ -1,0 +1,167 @@
+"""Creates the handle and the hold of an assignment, and starts its handler. The agent decides when."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+from collections.abc import Callable
+
+import attrs
+
+from pydrm.agent.budgets.limiter import Gate, Limiter, has_own_credentials
+from pydrm.agent.checkpoints.checkpoints import Checkpoints
+from pydrm.agent.handles.early_attempts import has_schedule
+from pydrm.agent.handles.handle import Handle
+from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.hooks import HoldHooks
+from pydrm.agent.handles.kind import Kind, Kinds, guarded_ports, is_guarded, only_requests
+from pydrm.agent.handles.leftovers import Leftovers, check_detection
+from pydrm.agent.handles.secret_policy import Guarded, SecretPolicy
+from pydrm.agent.handles.services import EventStoreAccess
+from pydrm.agent.handles.table import HandleTable
+from pydrm.agent.lease.early_close import EarlyClose
+from pydrm.agent.local_node import LocalNode
+from pydrm.core.decide.protocol import protocol_active
+from pydrm.core.protocol_history import Since
+from pydrm.core.state.records.assignments import Assignment
+from pydrm.core.state.records.definitions import Record
+from pydrm.core.state.records.resource import Resource
+from pydrm.monitoring.meters import Meter, Timeline
+from pydrm.system.backoff import Backoff
+
+
+@attrs.frozen
+class Handlers:
+    """
+    The code that holds resources, and what it may access.
+
+    Attributes:
+        event_store: Gives holds their access to events.
+        secret_policy: The variables and files that definitions may refer to.
+        hooks: The application's hooks for the start and the end of each hold.
+    """
+
+    kinds: Kinds
+    event_store: EventStoreAccess
+    secret_policy: SecretPolicy
+    hooks: HoldHooks = attrs.Factory(HoldHooks)
+
+
+@attrs.frozen
+class HandleListeners:
+    """All handles share these functions, because a full garbage collection traverses every object."""
+
+    on_change: Callable[[Handle], None]
+    on_give_up: Callable[[Handle], None]
+    on_open: Callable[[Handle], None]
+    on_gone: Callable[[Handle], None]
+
+
+class Launcher:
+    """Runs on the application's event loop."""
+
+    def __init__(
+        self,
+        node: LocalNode,
+        handlers: Handlers,
+        handles: HandleTable,
+        limiter: Limiter,
+        checkpoints: Checkpoints,
+        listeners: HandleListeners,
+    ) -> None:
+        self.timeline = Timeline()
+        self._node = node
+        self._handlers = handlers
+        self._handles = handles
+        self._limiter = limiter
+        self._checkpoints = checkpoints
+        self._listeners = listeners
+        self._early_close = EarlyClose(node.lease, node.clock)
+        self._leftovers = Leftovers(node.clock)
+        self._context = contextvars.copy_context()
+
+    def start(
+        self,
+        tasks: asyncio.TaskGroup,
+        assignment: Assignment,
+        record: Record,
+        resource: Resource,
+        token: int,
+        *,
+        give_up_after: int,
+    ) -> Handle:
+        """Add a handle for *token* to the table, and run it in one of *tasks*."""
+        key, state = assignment.key, self._node.cluster.state
+        kind = self._handlers.kinds.here(resource.kind, self._node.name)
+        gate = self._gate(assignment, record, resource, token, kind)
+        handle = Handle(
+            key,
+            token,
+            fence=self._node.fence,
+            clock=self._node.clock,
+            backoff=Backoff(self._node.random),
+            checkpoints=self._checkpoints,
+            give_up_after=give_up_after,
+            on_change=self._listeners.on_change,
+            on_give_up=self._listeners.on_give_up,
+            on_open=self._listeners.on_open,
+            on_gone=self._listeners.on_gone,
+            gate=gate,
+            early_close=self._early_close,
+            leftovers=self._leftovers,
+            drain_timeout_s=self._node.settings.drain_timeout_s,
+            warning=self._handlers.kinds.remark_on(resource),
+        )
+        hold = Hold(
+            resource,
+            token,
+            self._node.name,
+            self._node.incarnation,
+            lease=self._node.lease,
+            fence=self._node.fence,
+            clock=self._node.clock,
+            owner=handle,
+            ledger=self._handlers.event_store,
+            budget=gate if gate is not None and gate.cooldown_key else None,
+            meter=Meter(self.timeline),
+        )
+        # Tokens and revisions come from one counter, so this checkpoint's schedule is that of an older definition.
+        saved = state.checkpoints.get(key) if has_schedule(resource.kind) else None
+        if saved is not None and saved.token < record.revision:
+            hold._state.early.request()
+        options = self._handlers.kinds.options(resource.kind)
+        if not is_guarded(kind) or guarded_ports(kind):
+            self._node.fence.describe(token, resource.id, exits=options.exits)
+            check_detection()
+        if self._handlers.secret_policy.is_limited:
+            kind = Guarded(kind, self._handlers.secret_policy)
+        self._handles.add(handle)
+        running = handle.run(
+            kind, hold, self._handlers.hooks, options.close_timeout_s or self._node.settings.close_timeout_s
+        )
+        task = tasks.create_task(running, name=f"pydrm {resource.id}")
+        handle.run_by(task)
+        task.add_done_callback(handle, context=self._context)
+        return handle
+
+    async def close(self) -> None:
+        """Stop watching what handlers have left running."""
+        await self._leftovers.close()
+
+    def _gate(self, assignment: Assignment, record: Record, resource: Resource, token: int, kind: Kind) -> Gate | None:
+        is_next = assignment.target is not None and assignment.target.token == token
+        follows = is_next and protocol_active(self._node.cluster.state.settings, Since.NEXT_HOLDER_WAITS)
+        gate = self._limiter.gate(
+            assignment.key,
+            token,
+            record.definition.group,
+            resource.get("priority"),
+            self._handlers.kinds.held_back_as(resource),
+            names_group="budget" in resource.fields,
+            is_webhook=bool(record.definition.topics),
+            has_credentials=has_own_credentials(resource),
+            waits=follows and not resource.overlap,
+        )
+        if gate is not None and follows:
+            gate.follow(overlaps=resource.overlap, only_requests=only_requests(kind))
+        return gate

@@ -1,0 +1,111 @@
+"""Passes each change of a handle to the checks of this package, and reports its status to the cluster."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from pydrm.agent.handles.handle import Handle
+from pydrm.agent.handles.table import HandleTable
+from pydrm.agent.health.self_check import SelfCheck
+from pydrm.agent.health.slow_calls import SlowCalls
+from pydrm.agent.health.stability import Stability
+from pydrm.agent.health.streaks import Streaks
+from pydrm.agent.local_node import LocalNode
+from pydrm.agent.reports.reporter import Reporter
+from pydrm.core.codec import resource_of
+from pydrm.core.commands.handles import Failure, HandleReport
+from pydrm.core.state.records.assignments import Assignment, Condition
+from pydrm.core.state.records.definitions import Definition
+from pydrm.core.state.records.resource import Resource
+
+
+class HealthMonitor:
+    """Runs on the application's event loop."""
+
+    def __init__(
+        self, node: LocalNode, handles: HandleTable, reporter: Reporter, third_party_of: Callable[[Definition], str]
+    ) -> None:
+        self._node = node
+        self._reporter = reporter
+        self._stability = Stability(node.cluster, node.clock)
+        self._streaks = Streaks(node.cluster, node.clock, self.changed)
+        self._slow_calls = SlowCalls(node.fence, handles.find_valid, node.clock)
+        self._self_check = SelfCheck(
+            node.name,
+            lambda: node.incarnation,
+            node.cluster,
+            handles=handles.newest_first,
+            third_party_of=third_party_of,
+            may_give_up=lambda definition: self._configured_limit(resource_of(definition)) > 0,
+            clock=node.clock,
+            retry_s=node.settings.quarantine_s,
+        )
+
+    def start(self, tasks: asyncio.TaskGroup) -> None:
+        """Run the periodic checks in *tasks*."""
+        tasks.create_task(self._stability.run(), name="pydrm stability")
+        tasks.create_task(self._self_check.run(), name="pydrm self-check")
+        tasks.create_task(self._slow_calls.run(), name="pydrm slow callbacks")
+
+    def joined(self) -> None:
+        self._self_check.wake()
+
+    def is_trial(self, handle: Handle) -> bool:
+        """Return whether this node is impaired, and has taken the resource to find out whether it still is."""
+        return handle.key[0] == self._self_check.trial
+
+    def changed(self, handle: Handle) -> None:
+        """Report the status of *handle*."""
+        # However quickly the connection is replaced, the history must get the server's close code.
+        failure = handle.hold._state.last_failure if handle.hold is not None else None
+        keep = handle.condition is Condition.OPENING and failure is not None and failure.close_code is not None
+        self._streaks.record(handle)
+        self._reporter.report(
+            HandleReport(
+                *handle.key,
+                handle.token,
+                *self._status_of(handle),
+                next_try_ms=handle.stall_ms or handle.next_try_ms,
+                proven=handle.proven,
+                streak=self._streaks.of(handle),
+            ),
+            keep=keep,
+        )
+        if handle.condition is Condition.OPEN and not handle.proven:
+            self._stability.opened(handle)
+
+    def gave_up(self, handle: Handle) -> None:
+        """Ask the cluster to try the resource on another node."""
+        self._self_check.gave_up(handle)
+        # The second line is for the history. No released version recognizes it.
+        errors = f"\n{handle.errors or handle.detail}" if self._node.cluster.state.history.is_kept else ""
+        streak = self._streaks.of(handle)
+        self._reporter.give_up(Failure(*handle.key, handle.token, handle.detail + errors, handle.failing_s, streak))
+
+    def gone(self, handle: Handle) -> None:
+        self._streaks.forget(handle)
+        self._self_check.wake()
+
+    def failure_limit(self, assignment: Assignment, resource: Resource) -> int:
+        """Return the number of consecutive failures after which this node gives up this assignment, or 0 for never."""
+        limit = self._configured_limit(resource)
+        # This node gave the resource up once, and so has every other node since: one more failure is enough.
+        is_retry = (
+            self._node.name,
+            self._node.incarnation,
+        ) in assignment.failed or resource.id == self._self_check.trial
+        return min(limit, 1) if is_retry else limit
+
+    def _configured_limit(self, resource: Resource) -> int:
+        number = resource.get("give_up_after", self._node.settings.give_up_after)
+        return number if isinstance(number, int) else self._node.settings.give_up_after
+
+    def _status_of(self, handle: Handle) -> tuple[Condition, str]:
+        """Return the condition and detail to report. It is retrying while the handler retries something."""
+        if not handle.stall or handle.condition not in (Condition.OPEN, Condition.OPENING):
+            return handle.condition, handle.detail
+        # With overlap, the previous holder only closes the resource once this one is reported as open.
+        assignment = self._node.cluster.state.assignments.get(handle.key)
+        is_next = assignment is not None and assignment.target is not None and assignment.target.token == handle.token
+        return handle.condition if is_next else Condition.RETRYING, handle.stall_detail

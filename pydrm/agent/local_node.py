@@ -1,0 +1,54 @@
+"""The node and the settings that all parts of the agent share."""
+
+from __future__ import annotations
+
+import attrs
+
+from pydrm.agent.cluster import Cluster
+from pydrm.agent.lease.fence import Fence
+from pydrm.agent.lease.lease import Lease
+from pydrm.system.clock import Clock, Random
+
+
+@attrs.frozen
+class AgentSettings:
+    """
+    Attributes:
+        close_timeout_s: How long a handler may take to close gracefully before it is force-closed.
+        drain_timeout_s: How long a release, or the whole stop of the node, may wait for running hooks.
+        give_up_after: The number of consecutive failures after which this node asks the cluster to try another node, or
+            0 for never. A resource's own `give_up_after` takes precedence.
+        quarantine_s: How long to quarantine a resource that no node could open.
+        checkpoint_interval_s: The minimum time between two saved checkpoints of one resource.
+        open_concurrency: The lower bound on a third party's concurrent first attempts to open; see `pacing.opens`.
+        close_concurrency: How many handles may close gracefully at once.
+        handoff_window, handoff_window_max: The lower and upper bound on concurrent handoffs to other nodes. The actual
+            limit adapts to the handoff latency.
+    """
+
+    close_timeout_s: float
+    give_up_after: int
+    quarantine_s: float
+    checkpoint_interval_s: float
+    drain_timeout_s: float = 20.0
+    open_concurrency: int = 64
+    close_concurrency: int = 64
+    handoff_window: int = 48
+    handoff_window_max: int = 256
+
+
+@attrs.define
+class LocalNode:
+    """
+    Attributes:
+        incarnation: 0 until the node has joined. Only `Agent.joined` changes it.
+    """
+
+    name: str
+    cluster: Cluster
+    lease: Lease
+    fence: Fence
+    clock: Clock
+    random: Random
+    settings: AgentSettings
+    incarnation: int = 0
