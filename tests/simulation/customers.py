@@ -20,9 +20,10 @@ from pydrm.handlers.fields.route import DIRECT
 from pydrm.handlers.http.rejection import failed_response
 from pydrm.handlers.http.response import HttpResponse, RequestFailed
 from pydrm.handlers.webhook.poster import Post, Reply
-from pydrm.testing.simulation.cluster import SimulatedCluster, Version
+from pydrm.testing.simulation.cluster import SimulatedCluster
 from pydrm.testing.simulation.host import SimHost
 from pydrm.testing.simulation.publishing import SECRET
+from pydrm.testing.simulation.stage import PRODUCTION
 
 KINDS = ("webhook", "http_poll", "feed")
 
@@ -87,11 +88,8 @@ class Customers(SimulatedCluster):
         self.without_database: set[str] = set()
         self.publishes = True
         self._ticks = 0
-        super().__init__(seed, lease_ttl=10.0)
+        super().__init__(seed, settings={**PRODUCTION, "lease_ttl": 10.0, "even_after": 0})
         self.run(3.0)
-
-    def start(self, name: str, version: Version | None = None) -> None:
-        super().start(name, Version(_with_defaults))
 
     def customer(self, name: str, host: str, count: int, kinds: tuple[str, ...] = KINDS) -> Customer:
         """Add a customer with *count* resources of each of *kinds*."""
@@ -192,8 +190,3 @@ class Customers(SimulatedCluster):
         if reply.status == 200:
             customer.served[hold.resource.id].append(self.scheduler.now)
         return reply
-
-
-def _with_defaults(**settings: Any) -> ResourceManager:
-    shortened = ("give_up_after", "quarantine", "checkpoint_interval")
-    return ResourceManager(**{name: value for name, value in settings.items() if name not in shortened})

@@ -10,15 +10,18 @@ import pytest
 from pydrm import ConfigurationError, Delivered, DrmError, Reconnect, Resource, ResourceManager, Unavailable
 from pydrm.agent.budgets.outages import RECOVERY_CONFIRM_S, RECOVERY_INTERVAL_S, SPREAD_S
 from pydrm.agent.relay import relay
-from pydrm.agent.reports.reporter import Reporter
 from pydrm.testing.simulation import SimulatedCluster
 from tests.simulation.build import CLUSTERS
 
 
-def running(handler, *resources, nodes=3, **options):
+def running(handler, *resources, nodes=3, settings=None, **options):
     """Return a cluster with *resources*, each an id or a `Resource`, whose kind "sdk" is *handler*."""
     cluster = SimulatedCluster(
-        1, nodes=nodes, even_after=3600, set_up=lambda drm, host: drm.handler("sdk", handler, **options)
+        1,
+        nodes=nodes,
+        even_after=3600,
+        settings=settings,
+        set_up=lambda drm, host: drm.handler("sdk", handler, **options),
     )
     CLUSTERS.append(cluster)
     cluster.run(2.0)
@@ -330,19 +333,12 @@ class Database:
         raise ConnectionResetError
 
 
-@pytest.fixture
-def long_quarantine(monkeypatch):
-    init = Reporter.__init__
-    monkeypatch.setattr(Reporter, "__init__", lambda *args, **kwargs: init(*args, **kwargs | {"quarantine_s": 3600}))
-
-
-@pytest.mark.usefixtures("long_quarantine")
 @pytest.mark.parametrize(("give_up_after", "nodes", "state"), [(2, 3, "quarantined"), (0, 1, "retrying")])
 def test_resources_reopen_soon_after_the_first_when_the_apps_database_returns(give_up_after, nodes, state):
     database = Database()
     database.is_up = False
     links = [Resource(f"link-{number}", kind="sdk", give_up_after=give_up_after) for number in range(30)]
-    cluster = running(database.handler, *links, nodes=nodes)
+    cluster = running(database.handler, *links, nodes=nodes, settings={"quarantine": 3600})
     cluster.run(60)
     assert states(cluster) == {state: 30}
 
@@ -353,10 +349,10 @@ def test_resources_reopen_soon_after_the_first_when_the_apps_database_returns(gi
     assert states(cluster) == {"open": 30}
 
 
-@pytest.mark.usefixtures("long_quarantine")
 def test_regular_drops_of_one_connection_do_not_end_the_quarantine_of_another():
     database = Database()
-    cluster = running(database.handler, "link", Resource("broken", kind="sdk", give_up_after=2), nodes=1)
+    broken = Resource("broken", kind="sdk", give_up_after=2)
+    cluster = running(database.handler, "link", broken, nodes=1, settings={"quarantine": 3600})
     cluster.run(10)
     attempts = database.attempts["broken"]
 

@@ -10,19 +10,13 @@ import pytest
 
 from pydrm import ClusterRefused, Hold, Permanent, Resource, ResourceManager, Temporary
 from pydrm.agent.handles.early_attempts import SPACING_S
-from pydrm.agent.reports.reporter import Reporter
 from pydrm.testing.simulation import SimulatedCluster
 from pydrm.testing.simulation.host import SimHost
 from tests.simulation.build import TTL_S
 
 
 @pytest.mark.parametrize(("state", "error"), [("failed", Permanent), ("quarantined", Temporary)])
-def test_frequent_calls_are_spaced_and_the_last_one_takes_effect(
-    state: str, error: type[Exception], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    # The simulator's own quarantine is shorter than the spacing.
-    init = Reporter.__init__
-    monkeypatch.setattr(Reporter, "__init__", lambda *args, **kwargs: init(*args, **kwargs | {"quarantine_s": 3600}))
+def test_frequent_calls_are_spaced_and_the_last_one_takes_effect(state: str, error: type[Exception]) -> None:
     attempts: list[float] = []
     is_repaired = False
 
@@ -35,7 +29,7 @@ def test_frequent_calls_are_spaced_and_the_last_one_takes_effect(
             hold.ready()
             await asyncio.Event().wait()
 
-    with SimulatedCluster(1, lease_ttl=TTL_S, set_up=set_up) as cluster:
+    with SimulatedCluster(1, lease_ttl=TTL_S, set_up=set_up, settings={"quarantine": 3600}) as cluster:
         cluster.run(2.0)
         cluster.add(Resource("r1", kind="account", give_up_after=1), via="a")
         cluster.run(5.0)

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from hashlib import blake2b
-from typing import Self
+from typing import Any, Self
 
 from pydrm.core.state.records.definitions import SuspensionCause
 from pydrm.manager.manager import ResourceManager
@@ -45,6 +45,7 @@ class SimulatedCluster(Machines, Surroundings, Sourcing, Publishing):
         even_after: float = 0.0,
         set_up: Callable[[ResourceManager, SimHost], None] | None = None,
         fast_takeover: bool = False,
+        settings: Mapping[str, Any] | None = None,
     ) -> None:
         """
         Args:
@@ -54,6 +55,9 @@ class SimulatedCluster(Machines, Surroundings, Sourcing, Publishing):
             set_up: Registers handlers on a node's manager each time the node's process starts. The default registers
                 the kind "held", which keeps a connection to the third party.
             fast_takeover: Whether the nodes send exit notices; see `kernels`.
+            settings: Arguments of `ResourceManager` for every node. They override *lease_ttl*, *even_after*, and the
+                simulator's `give_up_after=3`, `quarantine=2` and `checkpoint_interval=0.5`. A value of None selects
+                the default of a real node.
         """
         super().__init__(
             seed,
@@ -63,6 +67,7 @@ class SimulatedCluster(Machines, Surroundings, Sourcing, Publishing):
             even_after=even_after,
             set_up=set_up,
             fast_takeover=fast_takeover,
+            settings=settings,
         )
         self._voters_requested_at = 0.0
         for name in self.nodes:

@@ -24,12 +24,15 @@ from pydrm.testing.simulation.profiles import PROFILES
 from pydrm.testing.simulation.releases import ReleaseFaults, SimulatedReleases
 from pydrm.testing.simulation.replica_faults import ReplicaFaults
 from pydrm.testing.simulation.replicas import SimulatedReplicas
-from pydrm.testing.simulation.stage import SOURCE
+from pydrm.testing.simulation.stage import PRODUCTION, SOURCE
 from pydrm.testing.simulation.voter_faults import VoterFaults
 
 __all__ = ["Life", "Misfortune", "RandomFaults", "live"]
 
 _SLICE_S = 0.1
+_SETTLE_S = 30.0
+# A backoff or a quarantine may have to end first, and then the delay before rebalancing.
+_PRODUCTION_SETTLE_S = 180.0
 _BEHAVIOURS = ("calm", "calm", "calm", "slow", "raises", "stubborn", "refuses")
 
 
@@ -92,11 +95,13 @@ def live(
         cluster = SimulatedReleases(seed, nodes=nodes, workers=workers, set_up=set_up)
         # Sources keep checkpoints only after the new cluster has raised its protocol.
         cluster.run(3.0)
+    elif profile == "production":
+        cluster = SimulatedCluster(seed, nodes=nodes, workers=workers, set_up=set_up, settings=PRODUCTION)
     else:
         cluster = SimulatedCluster(seed, nodes=nodes, workers=workers, set_up=set_up, fast_takeover=is_fast)
     with cluster:
         RandomFaults(cluster, PROFILES[profile], kind=kind).run(seconds)
-        cluster.settle()
+        cluster.settle(_PRODUCTION_SETTLE_S if profile == "production" else _SETTLE_S)
         cluster.stay_at_rest(rest_s)
         return Life(cluster.verify(), cluster.trace, cluster.scheduler.now, cluster.fingerprint())
 

@@ -26,18 +26,8 @@ class Machines(Stage):
         node.version = version or node.version
         node.host.boot()
         node.failure = None
-        node.manager = node.version.manager_class(
-            cluster="simulated",
-            **self._addressing(name),
-            lease_ttl=self._lease_ttl,
-            even_after=self._even_after,
-            # Low values, so that resources are given up and quarantined within a run.
-            give_up_after=3,
-            quarantine=2.0,
-            checkpoint_interval=0.5,
-            host=node.host,
-            **node.settings,
-        )
+        settings = {"cluster": "simulated", **self._addressing(name), **self._settings, **node.settings}
+        node.manager = node.version.manager_class(host=node.host, **settings)
         self._set_up(node.manager, node.host)
         node.host.app.call_soon(self._begin, node, node.manager)
 

@@ -52,6 +52,8 @@ _DIRECTORIES = {**_REPLICAS, "kill_process": 0.15, "long_outage": 0.02, "stop_pr
 
 PROFILES: Mapping[str, Mapping[str, float]] = {
     "everything": _EVERYTHING,
+    # With the default settings of real nodes.
+    "production": _EVERYTHING,
     "crashes": {"kill": 0.1, "kill_writing": 0.3, "power_cut": 0.2, "stop": 0.05},
     "network": {"isolate": 0.15, "cut_one_way": 0.15, "bridge": 0.05, "hold_back": 0.2, "slow": 0.1, "reset": 0.3},
     "laggards": {"lag": 0.3},

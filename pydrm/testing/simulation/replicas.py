@@ -103,8 +103,11 @@ class SimulatedReplicas(SimulatedCluster):
         set_up: Callable[[ResourceManager, SimHost], None] | None = None,
         fast_takeover: bool = False,
         directories: bool = False,
+        settings: Mapping[str, Any] | None = None,
     ) -> None:
-        super().__init__(seed, nodes=0, lease_ttl=lease_ttl, set_up=set_up, fast_takeover=fast_takeover)
+        super().__init__(
+            seed, nodes=0, lease_ttl=lease_ttl, set_up=set_up, fast_takeover=fast_takeover, settings=settings
+        )
         self._judge.nodes_are_alike = True
         self.replicas = replicas
         self.dns_ttl_s = 0.0
@@ -120,7 +123,7 @@ class SimulatedReplicas(SimulatedCluster):
         self.outcomes: list[Any] = []
         self._voters = voters
         self._pods: dict[str, _Pod] = {}
-        self._quorum_judge = QuorumJudge(lease_ttl)
+        self._quorum_judge = QuorumJudge(self._lease_ttl)
         self._needs_operator = False
         self._started = 0
         self._outdated: set[str] = set()

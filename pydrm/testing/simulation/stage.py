@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from random import Random
+from typing import Any
 
+from pydrm.config.config import Config
 from pydrm.core.state.state import State
+from pydrm.errors import ConfigurationError
 from pydrm.manager.manager import ResourceManager
 from pydrm.testing.simulation.exit_notices import SimKernels
 from pydrm.testing.simulation.held import held_by
@@ -20,11 +23,18 @@ from pydrm.testing.simulation.receiver import SimPoster, SimReceiver
 from pydrm.testing.simulation.scheduler import Scheduler
 from pydrm.testing.simulation.third_party import SimThirdParty
 
-__all__ = ["SOURCE", "Stage"]
+__all__ = ["PRODUCTION", "SOURCE", "Stage"]
 
 # The id of the source, in runs that have one.
 SOURCE = "customers"
 
+# Low values, so that resources are given up and quarantined within a short run.
+_SHORTENED = {"give_up_after": 3, "quarantine": 2.0, "checkpoint_interval": 0.5}
+
+# The settings that give simulated nodes the defaults of real ones.
+PRODUCTION: Mapping[str, None] = dict.fromkeys(["lease_ttl", "even_after", *_SHORTENED])
+
+_ADDRESSING = ("cluster", "node", "role", "bind", "advertise", "peers", "discover", "data_dir")
 _PORT = 7000
 
 
@@ -48,7 +58,15 @@ class Stage:
         even_after: float = 0.0,
         set_up: Callable[[ResourceManager, SimHost], None] | None,
         fast_takeover: bool = False,
+        settings: Mapping[str, Any] | None = None,
     ) -> None:
+        self._fast_takeover = {"fast_takeover": "always"} if fast_takeover else {}
+        merged = {"lease_ttl": lease_ttl, "even_after": even_after, **_SHORTENED, **(settings or {})}
+        self._settings: dict[str, Any] = {name: value for name, value in merged.items() if value is not None}
+        for name in _ADDRESSING:
+            if name in self._settings:
+                raise ConfigurationError("is chosen by the simulator; remove it from settings", field=name)
+        self._lease_ttl = Config.load(cluster="simulated", node="a", **self._settings).lease_ttl
         self.seed = seed
         self.trace: list[str] = []
         self.random = Random(seed)
@@ -73,9 +91,6 @@ class Stage:
         self.kernels = SimKernels(self.scheduler, self.network, Random(seed + 3))
         self.published: list[str] = []
         self._first_requested: dict[str, list[tuple[str, bool]]] = {}
-        self._lease_ttl = lease_ttl
-        self._settings = {"fast_takeover": "always"} if fast_takeover else {}
-        self._even_after = even_after
         self._set_up_handlers = set_up or self._set_up_held
         voters = [chr(ord("a") + number) for number in range(nodes)]
         names = voters + [f"w{number + 1}" for number in range(workers)]
@@ -105,7 +120,7 @@ class Stage:
         address = self._addresses[name].partition(":")[0]
         self.network.give_address(name, address)
         host = SimHost(name, self.scheduler, self.network, Random(self.random.random()), self.third_party)
-        node = SimulatedNode(name, host, settings=dict(self._settings))
+        node = SimulatedNode(name, host, settings=dict(self._fast_takeover))
         host.kernels = self.kernels
         host.died = lambda: self._died(node)
         host._engine_stepped = lambda: self._raft_judge.check(node)
