@@ -29,7 +29,7 @@ class HttpPoll(DescribedResource):
         max_wait: The maximum delay in seconds that `Retry-After`, `max-age` and `Expires` can impose. Default: a day
             for `Retry-After`, and an hour for the others.
         max_fresh: The same limit for `max-age` and `Expires` only; 0 ignores them. Default: `max_wait`, or an hour.
-        max_pages: The maximum number of requests per poll. Default: 100.
+        max_pages: The maximum number of pages per poll. Default: 100.
         trust_first_page: Whether every change of the list also changes its first page. If so, the other pages are only
             requested after it has changed. Default: False.
         follow_redirects: Whether to follow redirects; credentials are not sent to another origin. Default: False.

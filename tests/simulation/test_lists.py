@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import os
 from collections import Counter
+from email.utils import formatdate
 from hashlib import blake2b
 from random import Random
 from urllib.parse import parse_qsl, urlsplit
@@ -27,6 +28,8 @@ INTERVAL_S = 0.25
 # The number that the manual states.
 POLLS_MAX = 10
 PAGE = 3
+CHANGES = ["grow", "shrink", "delete", "edit", "roll back"]
+WEAK = ["weak etag", "last modified"]
 CURSOR_LIFE_S = 2.5 * INTERVAL_S
 
 
@@ -50,6 +53,10 @@ class ListServer:
         self.has_length = random.random() < 0.4
         self.vanished = random.choice([404, 404, 200, 500])
         self.expired = random.choice([400, 410, 500])
+        # A weak validator is that of the newest row. Only a poll with pages promises to notice what it misses.
+        if self.paging != "none" and not self.is_versioned and random.random() < 0.5:
+            self.validator = random.choice(WEAK)
+        self.has_request_id = False
         self.__dict__.update(features)
         self.rows = [(f"c{number}", f"{number + 1}0001234") for number in range(random.choice([PAGE, PAGE, 5, 9]))]
         self.history, self.version, self.serial = [self.rows], 0, 100
@@ -57,6 +64,7 @@ class ListServer:
         # The next request for a later page starts an outage of this length.
         self.outage_s = 0.0
         self.cuts = Counter()
+        self.written_at = {}
         self.requests = {"poll": [], "source": []}
 
     def __repr__(self):
@@ -71,11 +79,14 @@ class ListServer:
             return
         if how == "grow":
             rows += [(f"c{self.serial}x{n}", f"{self.serial}0001234") for n in range(self.random.randint(1, 4))]
+        elif how == "delete":
+            del rows[1:2]
         elif how == "shrink":
             del rows[max(1, len(rows) - self.random.randint(1, 4)) :]
         else:
             index = self.random.randrange(len(rows))
             rows[index] = (rows[index][0], f"{self.serial}0001234")
+        self.written_at |= {row: self.serial for row in rows if row not in self.rows}
         self.rows, self.version = rows, len(self.history)
         self.history.append(rows)
 
@@ -113,6 +124,14 @@ class ListServer:
             fields["ETag"] = '"1"' if self.redirects else f'"{blake2b(body, digest_size=8).hexdigest()}"'
             if headers.get("If-None-Match") == fields["ETag"]:
                 return 304, {"ETag": fields["ETag"]}, b""
+        if self.validator in WEAK:
+            newest = max((self.written_at.get(row, 0) for row in rows), default=0)
+            name, value = ("ETag", f'W/"{newest}"')
+            if self.validator == "last modified":
+                name, value = "Last-Modified", formatdate(newest, usegmt=True)
+            fields[name] = value
+            if value in (headers.get("If-None-Match"), headers.get("If-Modified-Since")):
+                return 304, {name: value}, b""
         if cursor and self.paging != "body cursor":
             fields["Link"] = f'<?page={cursor}>; rel="next"'
         if self.has_length:
@@ -132,6 +151,8 @@ class ListServer:
             content["next"] = cursor
         if self.is_versioned and not page:
             content["version"] = self.serial
+        if self.has_request_id:
+            content["request"] = self.random.random()
         return json.dumps(content).encode()
 
 
@@ -141,6 +162,7 @@ class Scenario:
 
     Attributes:
         pages: The rows that the poll has last reported for each page.
+        responses: The rows of each call of its `on_response`, and whether that was the last page.
         reports: How often it has reported a page.
         opened: Each id and account with which a resource of the source was opened.
     """
@@ -149,6 +171,7 @@ class Scenario:
         self.random = Random(seed)
         self.pages, self.reports, self.opened = {}, 0, []
         self.server = server = ListServer(self.random, lambda: self.cluster.scheduler.now, **features)
+        self.responses = []
         self._hosts = {}
         send = HttpClient.send
 
@@ -175,6 +198,8 @@ class Scenario:
         poll = {"on_change": "page", "decode": "json" if server.format == "json" else "text"}
         if server.paging != "none":
             poll["next_request"] = "next"
+        if server.validator in WEAK and server.format == "json":
+            poll["on_response"] = "response"
         source = {"next": "next", "cursor": "page"} if server.paging == "body cursor" else {}
         source |= {"defaults": {"kind": "customer"}, "max_shrink": 1}
         self.cluster.add(Resource("poll", kind="http_poll", interval=INTERVAL_S, **common, **poll), via="a")
@@ -205,6 +230,12 @@ class Scenario:
                 self.pages[number] = [(row["id"], str(row["account"])) for row in response.data["data"]]
             self.reports += 1
 
+        @drm.on_message("response")
+        async def on_response(response):
+            if response.data is not None:
+                rows = [(row["id"], str(row["account"])) for row in response.data["data"]]
+                self.responses.append((rows, not await next_page(response)))
+
         @drm.on_message("next")
         async def next_page(response):
             if self.server.paging == "body cursor":
@@ -213,7 +244,7 @@ class Scenario:
 
     def disturb(self):
         random, server, cluster = self.random, self.server, self.cluster
-        what = random.choice(["grow", "grow", "shrink", "edit", "roll back", "cut", "cut", "outage", "move", "crash"])
+        what = random.choice([*CHANGES, "grow", "cut", "cut", "outage", "move", "crash"])
         if what == "cut":
             # A source is safe from one cut-off response among two.
             self._run_until(lambda: not server.cuts["source"], INTERVAL_S)
@@ -246,6 +277,15 @@ class Scenario:
         for client, check in is_right.items():
             # The limit covers a backoff, and a poll that never asks for the first page again.
             self._run_until(lambda: check() or self.polls(client) > POLLS_MAX, 60)  # noqa: B023 (called at once)
+
+    def change_between_polls(self, how):
+        def is_quiet():
+            before = sum(map(len, self.server.requests.values()))
+            self.cluster.run(INTERVAL_S / 20)
+            return before == sum(map(len, self.server.requests.values()))
+
+        self._run_until(is_quiet, 10)
+        self.server.change(how)
 
     def polls(self, client):
         return sum(page == 0 for page, _ in self.server.requests[client])
@@ -303,12 +343,72 @@ def statuses_of_ten_polls(scenario):
     return counts
 
 
-def test_unchanged_pages_are_requested_conditionally(monkeypatch):
-    with Scenario(1, monkeypatch, paging="link", **STEADY) as scenario:
+@pytest.mark.parametrize("validator", ["etag", "last modified"])
+def test_unchanged_pages_are_requested_conditionally(validator, monkeypatch):
+    with Scenario(1, monkeypatch, paging="link", **STEADY | {"validator": validator}) as scenario:
         counts = statuses_of_ten_polls(scenario)
 
     # The last page of each poll, and all pages of the tenth.
     assert counts["poll"] == counts["source"] == {200: 9 + 30, 304: 9 * 29}
+
+
+@pytest.mark.parametrize("seed", range(FIRST, LAST + 1))
+def test_weak_validators_never_produce_a_list_that_did_not_exist(seed, monkeypatch):
+    with Scenario(seed, monkeypatch, paging="link", **STEADY | {"validator": WEAK[seed % 2]}) as scenario:
+        server = scenario.server
+        for how in ["grow", "grow", "delete", *scenario.random.choices(CHANGES, k=3)]:
+            scenario.change_between_polls(how)
+            scenario.cluster.run(2.5 * INTERVAL_S)
+
+            assert scenario.listed in map(sorted, server.history)
+
+    joined = []
+    assert scenario.responses
+    for rows, is_last in scenario.responses:
+        joined += rows
+        if is_last:
+            assert joined in server.history
+            joined = []
+
+
+@pytest.mark.parametrize("client", ["poll", "source"])
+def test_entry_that_a_change_during_a_pass_hides_is_found_by_the_next_pass(client, monkeypatch):
+    with Scenario(1, monkeypatch, paging="link", **STEADY | {"validator": "last modified"}) as scenario:
+        server, respond = scenario.server, scenario.server._respond
+        server.rows = server.history[0] = [(f"c{number}", "1") for number in range(8)]
+
+        def delete_after_a_full_first_page(name, *request):
+            if name == client and server.requests[client][-1:] == [(0, 200)] and not server.version:
+                server.change("delete")
+            return respond(name, *request)
+
+        server._respond = delete_after_a_full_first_page
+        scenario._run_until(lambda: server.version, 10)
+        scenario.cluster.run(2 * INTERVAL_S)
+
+        assert (scenario.polled if client == "poll" else scenario.listed) == server.history[1]
+
+
+def test_request_id_in_the_body_does_not_make_a_source_fetch_every_page(monkeypatch):
+    features = STEADY | {"validator": "weak etag", "has_request_id": True}
+    with Scenario(1, monkeypatch, paging="link", **features) as scenario:
+        scenario.server.change("grow")
+        scenario.cluster.run(24 * INTERVAL_S)
+
+    first_pages = [status for page, status in scenario.server.requests["source"] if page == 0]
+    assert Counter(first_pages[-10:]) == {200: 1, 304: 9}
+
+
+def test_validators_of_a_cut_off_page_are_not_used(monkeypatch):
+    with Scenario(1, monkeypatch, paging="link", **STEADY | {"format": "csv", "has_length": False}) as scenario:
+        server = scenario.server
+        scenario.change_between_polls("grow")
+        server.rows[0] = ("c0", "1")
+        server.cuts.update(["poll", "source"])
+        scenario.cluster.run(2.5 * INTERVAL_S)
+
+        assert server.cuts.total() == 0
+        assert (scenario.polled, scenario.listed) == (server.rows, sorted(server.rows))
 
 
 def test_trust_first_page_needs_one_request_per_poll(monkeypatch):

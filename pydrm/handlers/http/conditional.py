@@ -35,6 +35,11 @@ class Validators(NamedTuple):
     modified: str = ""
     at: str = ""
 
+    @property
+    def is_weak(self) -> bool:
+        """Whether another body may have the same validators (RFC 9110, section 8.8.1)."""
+        return self.etag.startswith("W/") if self.etag else bool(self.modified)
+
     def conditions(self) -> dict[str, str]:
         """Return the headers of a conditional request (RFC 9110, sections 13.1.2 and 13.1.3)."""
         headers = {"If-None-Match": self.etag, "If-Modified-Since": self.modified}

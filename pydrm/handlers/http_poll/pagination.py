@@ -33,26 +33,30 @@ class Pagination:
     def __init__(self, plan: PollPlan) -> None:
         self.is_link_old = False
         self._plan = plan
-        self._cache = PageCache()
+        self.cache = PageCache(plan.bytes_max)
         self._is_forced = False
 
     def begin(self, position: PollPosition, *, is_forced: bool, after_rejection: bool = False) -> None:
         """Start a poll at *position*. If *is_forced*, it requests every page unconditionally."""
         self._is_forced, self.is_link_old = is_forced, position.page > 0
-        if not position.page:
-            self._cache.begin(unconditional=is_forced, after_rejection=after_rejection)
+        if position.page:
+            self.cache.invalidate()
+        else:
+            self.cache.begin(unconditional=is_forced or after_rejection)
 
     @property
     def checks_links(self) -> bool:
         """Whether `next_request` is called even for an unchanged response of a URL that is polled repeatedly."""
-        return self._is_forced or (self._cache.is_unconditional and not self._plan.trust_first_page)
+        return self._is_forced or (self.cache.is_unconditional and not self._plan.trust_first_page)
 
     def validators(self, position: PollPosition) -> Validators:
         """Return the validators for the request of *position*."""
         if not position.is_in_list:
             return NO_VALIDATORS if self.checks_links else position.validators
-        page = self._cached(position)
-        return page.validators if page is not None else NO_VALIDATORS
+        page = self.cache.previous(position.target)
+        if page is None or not position.has_page(page.digest):
+            return NO_VALIDATORS
+        return self.cache.validators(position.target, is_trusted=self.ends_if_unchanged(position))
 
     def ends_if_unchanged(self, position: PollPosition) -> bool:
         """Return whether rule 3 applies to *position*."""
@@ -61,10 +65,7 @@ class Pagination:
 
     def not_modified(self, position: PollPosition, fetched: HttpResponse) -> tuple[CachedPage, HttpResponse]:
         """Record the 304 *fetched* for a page. Return that page, and the response for `on_response`."""
-        page = self._cached(position)
-        assert page is not None, "only the request for a cached page is conditional"
-        self._cache.keep(position.target)
-        self.is_link_old = True
+        page = self.cache.keep(position.target)
         if page.response is None:
             return page, fetched
         # As in any cache (RFC 9111, section 3.2).
@@ -74,16 +75,14 @@ class Pagination:
 
     def record(self, after: PollPosition, fetched: HttpResponse, next: str | None, *, is_complete: bool) -> None:
         """Record a page that has been reported, and the target of the *next* one."""
-        if after.page >= DIGESTS_MAX:
-            return
+        plan, cache = self._plan, self.cache
         # `on_response` gets the body of every page, from which it can tell what has been removed.
-        needs_body = bool(self._plan.on_response)
-        if not needs_body or self._cache.body_bytes + len(fetched.body) <= self._plan.bytes_max:
-            self._cache.put(after.target, fetched, after.seen, next, is_complete=is_complete, keeps_body=needs_body)
-
-    def _cached(self, position: PollPosition) -> CachedPage | None:
-        page = self._cache.get(position.target, is_trusted=self.ends_if_unchanged(position))
-        return page if page is not None and position.has_page(page.digest) and not self._is_forced else None
+        needs_body = bool(plan.on_response)
+        has_room = not needs_body or cache.body_bytes + len(fetched.body) <= plan.bytes_max
+        if (before := cache.previous(after.target)) is None or before.digest != after.seen:
+            cache.invalidate()
+        if has_room and after.page < min(DIGESTS_MAX, plan.pages_max):
+            cache.put(after.target, fetched, after.seen, next, is_complete=is_complete, keeps_body=needs_body)
 
 
 def is_page_lost(attempt: FailedAttempt, failures: int) -> bool:

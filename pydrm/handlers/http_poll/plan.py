@@ -53,7 +53,7 @@ class PollPlan:
         wait_max_s: The maximum delay that Retry-After can impose.
         fresh_max_s: The maximum delay that max-age and Expires can impose.
         on_change, on_response, next_request: Callback names, or "".
-        pages_max: The maximum number of requests per poll.
+        pages_max: The maximum number of pages per poll.
         digest: A digest of the fields that define the request. A checkpoint with a different digest is ignored.
     """
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from hashlib import blake2b
 from math import inf
@@ -53,6 +53,9 @@ POLL_S = 60.0
 
 _CONTENT_RANGE = re.compile(r"(\d{1,18})-(\d{1,18})/(\d{1,18})")
 
+# Requests a URL, with a limit on the size of its body.
+_Send = Callable[[str, int, Validators], Awaitable[HttpResponse]]
+
 
 class HttpOrigin:
     """The fields are listed in docs/sources.md."""
@@ -76,7 +79,7 @@ class HttpOrigin:
 class _HttpFetcher:
     def __init__(self, request: HttpRequest, poll_s: float, hold: Hold, clock: Clock) -> None:
         self._poll_s = poll_s
-        self._cache = PageCache()
+        self._cache = PageCache(request.bytes_max)
         self._request = request
         self._hold = hold
         self._clock = clock
@@ -94,38 +97,29 @@ class _HttpFetcher:
         # The URL path may contain a secret, and a response may echo one.
         with secrets.redacted():
             self._cache.begin(unconditional=known is UNCONDITIONAL)
-            try:
-                return await self._fetch(known, url, headers, body, secrets)
-            except LinkOutdated:
-                self._cache.begin(after_rejection=True)
-                return await self._fetch(known, url, headers, body, secrets)
+            return await self._fetch(known, url, partial(self._send, headers, body), secrets)
 
-    async def _fetch(
-        self, known: Mapping[str, Json], url: str, headers: dict[str, str], body: Json, secrets: Secrets
-    ) -> FetchedList | None:
+    async def _fetch(self, known: Mapping[str, Json], url: str, send: _Send, secrets: Secrets) -> FetchedList | None:
         request = self._request
         pages: dict[str, tuple[Page, CachedPage]] = {}
         at: str | None = url
-        left, is_link_old = request.bytes_max, False
+        left = request.bytes_max
         while at is not None:
-            cached = self._cache.get(at) if request.conditional else None
             saved = NO_VALIDATORS if pages else self._saved_validators(known)
-            validators = cached.validators if cached is not None and saved == NO_VALIDATORS else saved
-            try:
-                response = await self._send(at, headers, body, left, validators)
-                if response.status == 304 and saved != NO_VALIDATORS:
-                    return None
-                if response.status == 304 and cached is not None and cached.response is not None:
-                    self._cache.keep(at)
-                    response, is_link_old = cached.response, True
-                    page = (await self._page(response, at, secrets))._replace(is_complete=True)
-                else:
-                    page = await self._page(response, at, secrets)
-                    cached = self._record(url, at, response, page)
-            except Temporary as error:
-                if is_link_old and may_be_page_error(FailedAttempt.of(error)):
-                    raise LinkOutdated from None
-                raise
+            if saved == NO_VALIDATORS:
+                response = await self._request_page(at, left, send, secrets)
+            elif (response := await send(at, left, saved)).status == 304:
+                return None
+            if response.status == 304:
+                cached = self._cache.keep(at)
+                assert cached.response is not None, "a page with validators keeps its body"
+                response = cached.response
+                page = (await self._page(response, at, secrets))._replace(is_complete=True)
+            else:
+                page = await self._page(response, at, secrets)
+                if not await self._is_unchanged(at, self._cache.previous(at), response, secrets):
+                    self._cache.invalidate()
+                cached = self._record(url, at, response, page)
             if not pages and request.trust_first_page and known.get("digest") == cached.digest:
                 return None
             pages[at] = (page, cached)
@@ -148,10 +142,44 @@ class _HttpFetcher:
             next((page.warning for page, _ in pages.values() if page.warning), ""),
         )
 
+    async def _request_page(self, url: str, bytes_max: int, send: _Send, secrets: Secrets) -> HttpResponse:
+        """Return the response for a page. It is a 304 only if the whole list is unchanged."""
+
+        async def revalidate(at: str, before: CachedPage, validators: Validators) -> HttpResponse | None:
+            try:
+                later = await send(at, bytes_max, validators)
+                return later if later.status == 304 or await self._is_unchanged(at, before, later, secrets) else None
+            except Temporary as error:
+                if may_be_page_error(FailedAttempt.of(error)):
+                    raise LinkOutdated from None
+                raise
+
+        cache = self._cache
+        if url in cache.confirmed:
+            return cache.confirmed.pop(url)
+        response = await send(url, bytes_max, cache.validators(url) if self._request.conditional else NO_VALIDATORS)
+        if response.status == 304 and not await cache.confirm(url, revalidate):
+            return await send(url, bytes_max, NO_VALIDATORS)
+        return response
+
+    async def _is_unchanged(
+        self, url: str, before: CachedPage | None, response: HttpResponse, secrets: Secrets
+    ) -> bool:
+        """Compare the entries, because the rest of a body may have a time or a request id."""
+        if before is None:
+            return False
+        if before.digest == _digest(response):
+            return True
+        if before.response is None:
+            return False
+        old, new = [await self._page(one, url, secrets) for one in (before.response, response)]
+        has_next = self._next(url, response.url or url, response, new.document) is not None
+        return old.entries == new.entries and has_next == (before.next is not None)
+
     def _record(self, first: str, url: str, response: HttpResponse, page: Page) -> CachedPage:
         following = self._next(first, response.url or url, response, page.document)
-        digest = blake2b(response.body, digest_size=16).hexdigest()
-        keeps_body = following is not None and self._request.conditional
+        digest = _digest(response)
+        keeps_body = self._request.conditional and (following is not None or url != first)
         return self._cache.put(url, response, digest, following, is_complete=page.is_complete, keeps_body=keeps_body)
 
     def _validators_to_save(self, pages: list[CachedPage], known: Mapping[str, Json]) -> dict[str, Json]:
@@ -163,15 +191,15 @@ class _HttpFetcher:
         saved: dict[str, Json] = {"etag": etag, "last_modified": modified, "at": at}
         if request.trust_first_page:
             saved["digest"] = first.digest
-        elif (etag or modified) and not request.next:
+        elif etag or modified:
             # A server that ignores validators must not cause a checkpoint with each fetch.
             was_conditional = self._saved_validators(known) != NO_VALIDATORS
             saved["fetched_s"] = known["fetched_s"] if was_conditional else self._clock.wall()
         return {name: value for name, value in saved.items() if value}
 
     def _saved_validators(self, known: Mapping[str, Json]) -> Validators:
-        """Return the validators in *known*, unless it is time to check for a Link header."""
-        if not (self._request.trust_first_page or self._request.next):
+        """Return the validators in *known*, unless an unconditional fetch is due."""
+        if not self._request.trust_first_page:
             fetched_s = known.get("fetched_s")
             age_s = abs(self._clock.wall() - fetched_s) if isinstance(fetched_s, float) else inf
             if age_s >= UNCONDITIONAL_INTERVAL * self._poll_s:
@@ -215,7 +243,7 @@ class _HttpFetcher:
         return str(url), headers, revealed(request.body, {}, found=found)
 
     async def _send(
-        self, url: str, headers: Mapping[str, str], body: Json, bytes_max: int, validators: Validators
+        self, headers: Mapping[str, str], body: Json, url: str, bytes_max: int, validators: Validators
     ) -> HttpResponse:
         assert self._client is not None, "`_use` comes first"
         await self._hold.may_request()
@@ -239,6 +267,8 @@ class _HttpFetcher:
             raise failed_request(error, self._route, self._clock).attach(Temporary(str(error))) from None
         except BodyTooLong as error:
             raise unusable(f"{error} (max_bytes)") from None
+        if response.status == 304 and validators == NO_VALIDATORS:
+            raise unusable(f"{without_query(url)} returned 304 for an unconditional request")
         if response.status == 304 or 200 <= response.status < 300:
             return response
         where = f"{without_query(url)} answered with status {response.status}"
@@ -248,8 +278,6 @@ class _HttpFetcher:
         raise failed_response(where, response, self._clock).attach(Temporary(printable(where)))
 
     async def _page(self, response: HttpResponse, url: str, secrets: Secrets) -> Page:
-        if response.status == 304:
-            raise unusable(f"{without_query(url)} returned 304 for an unconditional request")
         read = partial(read_page, self._request, response, url, secrets)
         is_json = (self._request.format or format_of(response, url)) == "json"
         return read() if is_json and len(response.body) <= UNCHUNKED_BYTES_MAX else await to_thread(read)
@@ -261,6 +289,10 @@ class _HttpFetcher:
             return next_url(self._request, first, current, link, content)
         except (NoNextPage, ValueError) as error:
             raise unusable(f"{error}; an incomplete list is not used") from None
+
+
+def _digest(response: HttpResponse) -> str:
+    return blake2b(response.body, digest_size=16).hexdigest()
 
 
 def _is_partial(response: HttpResponse) -> bool:
