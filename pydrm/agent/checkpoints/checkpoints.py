@@ -3,8 +3,10 @@ Batches the checkpoints of this node's handlers and writes them to the Raft log.
 
 A handler may set a new checkpoint for every message. Only the latest matters, so it replaces any pending one. Each
 resource's checkpoint is written at most once per interval. Checkpoints of many resources are batched, because a log
-entry costs much more than an extra checkpoint in it, and handlers specify how long they can wait. When a handler exits,
-its unsaved checkpoint is sent with the release. If a node crashes, the checkpoints of the last interval are lost.
+entry costs much more than an extra checkpoint in it, and handlers specify how long they can wait. A checkpoint that no
+handler awaits also waits until one interval after the node's previous batch, so quiet resources share an entry too.
+When a handler exits, its unsaved checkpoint is sent with the release. If a node crashes, the checkpoints of the last
+interval are lost.
 
 Handlers that act on a schedule raise the node's watermark instead; see `watermark`.
 """
@@ -47,13 +49,15 @@ class _PendingCheckpoint(msgspec.Struct):
     Attributes:
         waiters: The handlers waiting for this checkpoint, or for one that it replaced.
         from_s: The earliest time to save it, one interval after the previous checkpoint.
-        by_s: The deadline for saving it, set by the handler.
+        by_s: The deadline for saving it.
+        noted_s: When the first value that it replaced was set, or else when it was set.
     """
 
     key: AssignmentKey
     value: bytes
     from_s: float
     by_s: float
+    noted_s: float
     waiters: list[Waiter]
     in_progress: bool = False
 
@@ -91,6 +95,7 @@ class Checkpoints:
         self._from_s: dict[int, float] = {}
         self._final_checkpoints: dict[int, bytes] = {}
         self._batched = 0
+        self._sent_s = self._next_batch_s = float("-inf")
         self._wakes_s = float("inf")
         self._woken = asyncio.Event()
 
@@ -144,16 +149,19 @@ class Checkpoints:
             self._final_checkpoints[token] = value
         now = self._clock.now()
         waiters = [waiter] if waiter is not None else []
+        from_s = self._from_s.get(token, 0.0)
+        by_s = max(from_s, now) + patience_s
+        if waiter is None:
+            by_s = max(by_s, self._next_batch_s)
         old = self._pending.get(token)
         if old is not None and not old.in_progress:
-            old.value, old.by_s = value, min(old.by_s, max(old.from_s, now) + patience_s)
+            old.value, old.by_s = value, min(old.by_s, by_s)
             old.waiters += waiters
             self._wake(old.by_s)
             return
-        from_s = self._from_s.get(token, 0.0)
-        self._pending[token] = pending = _PendingCheckpoint(key, value, from_s, max(from_s, now) + patience_s, waiters)
+        self._pending[token] = _PendingCheckpoint(key, value, from_s, by_s, now, waiters)
         self._batched += from_s <= now
-        self._wake(0.0 if self._batched >= BATCHED_MIN else pending.by_s)
+        self._wake(0.0 if self._batched >= BATCHED_MIN else by_s)
 
     def unsaved(self, token: int) -> tuple[bytes, bool]:
         """
@@ -227,6 +235,7 @@ class Checkpoints:
         def make() -> SaveCheckpoints | None:
             nonlocal batch
             self._not_saved(batch)
+            self._sent_s = self._clock.now()
             due = ((token, pending) for token, pending in self._pending.items() if pending.from_s <= now())
             saves = tuple(fitting(Save(*pending.key, token, pending.value) for token, pending in due))
             batch = {save.token: self._pending[save.token] for save in saves}
@@ -251,7 +260,7 @@ class Checkpoints:
         """Remove saved and rejected checkpoints, and return the waiters of the saved ones."""
         saved: list[Waiter] = []
         rejected = response.missing if isinstance(response, Done) else [str(token) for token in batch]
-        from_s = self._clock.now() + self._interval_s
+        from_s = self._next_batch_s = self._clock.now() + self._interval_s
         for token, pending in batch.items():
             newest = self._pending.get(token)
             if newest is pending:
@@ -263,6 +272,10 @@ class Checkpoints:
                 newest.from_s = self._from_s[token] = from_s
                 newest.by_s = max(newest.by_s, from_s)
             saved += pending.waiters
+        # Otherwise each batch would be followed by another, with what was noted while it was in flight.
+        for pending in self._pending.values():
+            if pending.noted_s > self._sent_s and not pending.waiters:
+                pending.by_s = max(pending.by_s, from_s)
         return saved
 
     def _not_saved(self, batch: dict[int, _PendingCheckpoint]) -> None:

@@ -10,6 +10,7 @@ and the cluster catches up when the lease expires.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Generic, Protocol, TypeVar
 
@@ -31,6 +32,9 @@ BATCH_ITEMS_MAX = 256
 # Stop waiting for more items at this size. A log entry costs about as much as ten items, and a renewal queued behind
 # hundreds of them may be late on a busy machine.
 BATCH_ITEMS_TARGET = 100
+
+# The time between two commands that nothing waits for. Shorter than `retry_schedule.DECISION_S`.
+PACE_S = 0.5
 
 _DEFERRED_POLL_S = 0.02
 
@@ -69,6 +73,7 @@ class ReportQueue(Generic[T]):
         expects_more: Returns whether more items are likely to arrive soon.
         is_awaited: Returns whether an item is urgent, because something is waiting for it to take effect.
         awaited_batch_delay_s: The maximum wait if an item is urgent.
+        is_paced: Returns whether an item may wait until `PACE_S` after the previous command.
     """
 
     def __init__(
@@ -85,6 +90,7 @@ class ReportQueue(Generic[T]):
         expects_more: Callable[[], bool] = lambda: False,
         is_awaited: Callable[[T], bool] = lambda item: False,
         awaited_batch_delay_s: float = 0.0,
+        is_paced: Callable[[T], bool] = lambda item: False,
     ) -> None:
         self._retrier = Retrier(proposer, clock=clock, backoff=backoff)
         self._command = command
@@ -96,6 +102,9 @@ class ReportQueue(Generic[T]):
         self._expects_more = expects_more
         self._is_awaited = is_awaited
         self._awaited_batch_delay_s = awaited_batch_delay_s
+        self._is_paced = is_paced
+        self._paced_until = float("-inf")
+        self._pace_ended = asyncio.Event()
         self._any_awaited = False
         self._deferred_until: float | None = None
         self._items: dict[int, T] = {}
@@ -113,6 +122,12 @@ class ReportQueue(Generic[T]):
             self._items[item.token] = item
             self._any_awaited = self._any_awaited or self._is_awaited(item)
             self._any.set()
+            if not self._pace_ended.is_set() and not self._may_wait([item]):
+                self._pace_ended.set()
+
+    def withdraw(self, token: int) -> None:
+        """Drop the item for *token*, if any. One that is in flight still takes effect."""
+        self._items.pop(token, None)
 
     def defer(self, seconds: float) -> None:
         """For *seconds*, propose nothing while more items are coming and none is urgent, however many are queued."""
@@ -135,12 +150,14 @@ class ReportQueue(Generic[T]):
             if not self._items:
                 self._any.clear()
                 await self._any.wait()
+            await self._pace()
             await self._gather()
             try:
                 response = await self._retrier.propose(self._next)
             except DrmError:
                 return
             if isinstance(response, Done):
+                self._paced_until = self._clock.now() + PACE_S
                 for item in self._batch:
                     if self._items.get(item.token) is item:
                         del self._items[item.token]
@@ -155,6 +172,20 @@ class ReportQueue(Generic[T]):
                 )
                 self._move_to_end(self._batch)
                 await self._retrier.back_off()
+
+    async def _pace(self) -> None:
+        """Limit the rate of commands that nothing waits for, however many resources are failing."""
+        wait_s = self._paced_until - self._clock.now()
+        if wait_s > 0 and self._may_wait(self._items.values()):
+            self._pace_ended.clear()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(wait_s):
+                    await self._pace_ended.wait()
+
+    def _may_wait(self, items: Iterable[T]) -> bool:
+        if self._kept or len(self._items) >= BATCH_ITEMS_MAX:
+            return False
+        return all(self._is_paced(item) or not self._is_due(item) for item in items)
 
     async def _gather(self) -> None:
         if not self._batch_delay_s:

@@ -3,18 +3,23 @@ Reports on this node's handles to the cluster.
 
 It reports releases, changes of condition, and resources that this node gives up. All are level-triggered: each is
 proposed until the state reflects it, and is idempotent.
+
+In an outage, every attempt changes a report. So repeated failures are paced, and so are give-ups while other nodes do
+no better. Releases, recoveries, first failures and the reports that complete a handover are not.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable, Iterable
 
 from pydrm.agent.cluster import Cluster
 from pydrm.agent.reports.report_queue import ReportQueue
 from pydrm.core.commands.handles import Failure, GiveUp, HandleRef, HandleReport, Release, Report
 from pydrm.core.decide.handles import failing_after
-from pydrm.core.state.records.assignments import AssignmentKey, Phase
+from pydrm.core.state.records.assignments import AssignmentKey, Condition, Phase
+from pydrm.core.state.records.nodes import NodeState
 from pydrm.system.backoff import Backoff
 from pydrm.system.clock import Clock, Random
 
@@ -26,6 +31,8 @@ AWAITED_BATCH_DELAY_MAX_S = 0.04
 REPORT_BATCH_DELAY_MAX_S = 0.25
 GIVE_UP_BATCH_DELAY_S = 0.05
 TAKEOVER_DEFER_S = 2.0
+# How many of the latest give-ups show whether other nodes do better.
+_GIVEN_UP_SAMPLE = 16
 
 
 class Reporter:
@@ -52,6 +59,7 @@ class Reporter:
     ) -> None:
         self._cluster = cluster
         self._incarnation = 0
+        self._given_up: deque[Failure] = deque(maxlen=_GIVEN_UP_SAMPLE)
         quarantine_ms = round(quarantine_s * 1000)
 
         def backoff() -> Backoff:
@@ -82,15 +90,17 @@ class Reporter:
             expects_more=opens,
             is_awaited=self._is_awaited,
             awaited_batch_delay_s=AWAITED_BATCH_DELAY_MAX_S,
+            is_paced=self._is_repeated_failure,
         )
         self._failures: ReportQueue[Failure] = ReportQueue(
             cluster,
             command=lambda failures: GiveUp(node, self._incarnation, failures, quarantine_ms),
             is_due=self._is_kept,
-            on_done=lambda failures: None,
+            on_done=self._given_up.extend,
             clock=clock,
             backoff=backoff(),
             batch_delay_s=GIVE_UP_BATCH_DELAY_S,
+            is_paced=lambda failure: self._others_fail_too(),
         )
 
     def joined(self, incarnation: int) -> None:
@@ -106,6 +116,9 @@ class Reporter:
     def report(self, report: HandleReport, *, keep: bool = False) -> None:
         """Report the condition of a handle. With *keep*, a later report doesn't replace this one."""
         self._reports.put(report, keep=keep)
+        if report.condition is Condition.OPEN:
+            # It has recovered while its give-up was waiting.
+            self._failures.withdraw(report.token)
 
     def report_new(self, report: HandleReport) -> None:
         """Report a new handle, unless the state already shows the same condition, which is the common case."""
@@ -134,6 +147,33 @@ class Reporter:
             return True
         assignment = state.assignments.get((report.resource, report.slot))
         return assignment is not None and assignment.target is not None
+
+    def _is_repeated_failure(self, report: HandleReport) -> bool:
+        """Return whether *report* is about a resource that is known to fail, and no handover waits for it."""
+        state = self._cluster.state
+        assignment = state.assignments.get((report.resource, report.slot))
+        claim = assignment.holder_under(report.token) if assignment is not None else None
+        if assignment is None or claim is None or report.condition is not Condition.RETRYING:
+            return False
+        if claim.condition.settled:
+            return claim.condition is Condition.RETRYING
+        is_draining = any(node.state is NodeState.DRAINING for node in list(state.nodes.values()))
+        return bool(assignment.failed) and not is_draining
+
+    def _others_fail_too(self) -> bool:
+        """Return whether more of the resources that this node last gave up have failed elsewhere than have opened."""
+        failed = opened = 0
+        for failure in self._given_up:
+            assignment = self._cluster.state.assignments.get((failure.resource, failure.slot))
+            if assignment is None:
+                continue
+            holder = assignment.holder
+            condition = holder.condition if holder is not None and holder.token != failure.token else None
+            if condition is Condition.OPEN:
+                opened += 1
+            elif condition is Condition.RETRYING or len(assignment.failed) > 1 or assignment.phase is Phase.SUSPENDED:
+                failed += 1
+        return failed > opened
 
     def _has_changed(self, report: HandleReport) -> bool:
         assignment = self._cluster.state.assignments.get((report.resource, report.slot))

@@ -365,3 +365,25 @@ def test_failed_proposal_does_not_block_later_checkpoints(
 
     run_scenario(scenario)
     assert "SaveCheckpoints cannot be proposed; please report it: says the test" in caplog.text
+
+
+def test_quiet_resources_share_one_batch_per_interval() -> None:
+    """No checkpoint stays unsaved for longer than the interval, and an awaited one doesn't wait for the batch."""
+
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        _, handlers = counting(cluster, "a", checkpoint_interval_s=1.0)
+        ids = [f"r{number}" for number in range(90)]
+        cluster.add("awaited", *ids)
+        await until(lambda: cluster.is_open("awaited", *ids))
+
+        for number, id in enumerate(ids):
+            handlers.holds[id].note_checkpoint(1)
+            await asyncio.sleep(0.05)
+            assert number < 20 or saved(cluster, ids[number - 20]) == 1
+
+        assert len(saves(cluster)) == 5
+        async with asyncio.timeout(0.1):
+            await handlers.holds["awaited"].checkpoint(1)
+
+    run_scenario(scenario)
