@@ -35,7 +35,7 @@ def started(*, once=False, answer_after_s=0.0, hook_takes_s=0.01, on_request=Non
 
     cluster.receiver.sent = slowly
     cluster.run(2.0)
-    fields |= {"timeout": 60} | ({"on_request": "sign"} if on_request else {})
+    fields = {"timeout": 60} | fields | ({"on_request": "sign"} if on_request else {})
     cluster.add(Resource.from_dict(cluster.webhook("hook", once=once).to_dict() | fields), via="a")
     cluster.run(1.0)
     return cluster, attempts

@@ -1,0 +1,56 @@
+"""How many requests a receiver gets at a time, and what they cost, in a simulated cluster."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.handlers.webhook.test_moves import row, started
+
+
+def hang(cluster, ids):
+    """Make the receiver ignore the events *ids*."""
+    sent = cluster.receiver.sent
+    cluster.receiver.sent = lambda host, key, promise, answer: sent(
+        host, key, promise, (lambda status: None) if key[1] in ids else answer
+    )
+
+
+@pytest.mark.parametrize(("every_s", "hanging"), [(0.25, {"e1", "e5", "e9", "e13"}), (10.0, {"e0"})])
+def test_hanging_requests_do_not_hold_up_other_events(every_s, hanging):
+    """Each event arrives before the next one is published, also while a hanging one is retried."""
+    cluster, attempts = started(timeout=max(every_s / 2, 2.1), retry_schedule=[3])
+    with cluster:
+        hang(cluster, hanging)
+        for number in range(max(round(6 / every_s), 2)):
+            cluster.publish(f"e{number}", via="a")
+            cluster.run(0.25)
+            assert cluster.receiver.arrived["hook", f"e{number}"] == 1
+            cluster.run(every_s - 0.25)
+
+        assert {one.event_id for one in attempts if one.outcome == "retry"} == hanging
+
+
+def test_receiver_that_never_responds_gets_one_request_at_a_time():
+    cluster, attempts = started(timeout=3)
+    with cluster:
+        cluster.receiver.silent = True
+        in_flight = []
+        for number in range(14):
+            cluster.publish(f"e{number}", via="a")
+            cluster.run(1.0)
+            in_flight.append(cluster.receiver.arrived.total() - len(attempts))
+
+        assert (max(in_flight[7:]), row(cluster)["state"]) == (1, "retrying")
+
+
+def test_success_shares_an_entry_with_the_next_claim():
+    cluster, attempts = started(ordered=True)
+    with cluster:
+        before = cluster.nodes["a"].applied
+        for number in range(40):
+            cluster.publish(f"e{number}", via="a")
+        cluster.run(2.0)
+
+        assert [one.event_id for one in attempts] == [f"e{number}" for number in range(40)]
+        assert cluster.nodes["a"].applied - before < 60
+        assert cluster.verify() == []
