@@ -23,7 +23,7 @@ from pydrm.agent.lease.lease import Lease
 from pydrm.core.codec import decode_checkpoint, encode_checkpoint
 from pydrm.core.state.records.assignments import AssignmentKey, Condition
 from pydrm.core.state.records.resource import Json, Resource
-from pydrm.errors import Fenced
+from pydrm.errors import Fenced, HandlerError
 from pydrm.handlers.blocking.hold import BlockingHold, BlockingMessage
 from pydrm.system.clock import SystemClock
 
@@ -49,13 +49,24 @@ class RecordedHold(Hold):
 
     Attributes:
         checkpoints: The values that were saved, the newest last.
+        failures: The errors that were passed to `Message.fail`.
         published: The topic and the payload of each event that was published.
         reconnects_asked: The reason for each requested reconnect.
         sent: The messages sent to the third party.
         states: Each reported state, such as "open" or "retrying", with its detail.
     """
 
-    __slots__ = ("_blocking", "_saved", "checkpoints", "published", "reconnects_asked", "sent", "states")
+    __slots__ = (
+        "_blocking",
+        "_current",
+        "_saved",
+        "checkpoints",
+        "failures",
+        "published",
+        "reconnects_asked",
+        "sent",
+        "states",
+    )
 
     def __init__(self, resource: Resource, *, token: int = 1, node: str = "a", checkpoint: Json | bytes = None) -> None:
         lease = Lease()
@@ -65,7 +76,9 @@ class RecordedHold(Hold):
         )
         self._saved = None if checkpoint is None else encode_checkpoint(checkpoint)
         self._blocking: BlockingHold | None = None
+        self._current = _RecordedConnection(self)
         self.checkpoints: list[Any] = []
+        self.failures: list[HandlerError] = []
         self.published: list[tuple[str, Any]] = []
         self.reconnects_asked: list[str] = []
         self.sent: list[str | bytes] = []
@@ -126,13 +139,27 @@ def recorded_message(data: Any, hold: RecordedHold) -> RecordedMessage:
         values["id"] = values.pop("event_id")
     if "headers" in values:
         values["headers"] = CIMultiDictProxy(CIMultiDict(values["headers"]))
-    return _recorded_class(name)(data, hold, connection=hold._connection, **values)
+    return _recorded_class(name)(data, hold, connection=hold._current, **values)
 
 
 @functools.cache
 def _recorded_class(name: str) -> type[RecordedMessage]:
     # Created on demand, because importing a kind may import its client library.
     return type(f"Recorded{name}", (getattr(pydrm, name), RecordedMessage), {}) if name else RecordedMessage
+
+
+class _RecordedConnection:
+    """The connection on which a recorded message arrived."""
+
+    def __init__(self, hold: RecordedHold) -> None:
+        self.state: dict[str, Any] | None = None
+        self._hold = hold
+
+    def reconnect(self, why: str) -> None:
+        self._hold.reconnect(why)
+
+    def fail(self, error: HandlerError) -> None:
+        self._hold.failures.append(error)
 
 
 class _DirectHold(BlockingHold):

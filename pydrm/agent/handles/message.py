@@ -4,15 +4,25 @@ Data that a handler delivers to the application, together with the hold under wh
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Protocol
 
 import attrs
 
 from pydrm.agent.events.publishing import Publication
-from pydrm.agent.handles.hold import Connection, Hold
+from pydrm.agent.handles.hold import Hold
 from pydrm.core.state.records.resource import Json, Resource
-from pydrm.errors import Permanent
+from pydrm.errors import HandlerError, Permanent
 from pydrm.text.timeouts import Timeout, seconds_of
+
+
+class MessageConnection(Protocol):
+    """The connection on which a message arrived."""
+
+    state: dict[str, Any] | None
+
+    def reconnect(self, why: str) -> object: ...
+
+    def fail(self, error: HandlerError) -> None: ...
 
 
 @attrs.frozen
@@ -27,7 +37,7 @@ class Message:
 
     data: Any
     hold: Hold = attrs.field(repr=False)
-    _connection: Connection | None = attrs.field(default=None, kw_only=True, repr=False, eq=False)
+    _connection: MessageConnection | None = attrs.field(default=None, kw_only=True, repr=False, eq=False)
 
     @property
     def resource(self) -> Resource:
@@ -43,6 +53,15 @@ class Message:
     def valid(self) -> bool:
         """Whether this node still holds the resource. Check it right before an action that must not happen twice."""
         return self.hold.valid
+
+    @property
+    def state(self) -> dict[str, Any]:
+        """Your data for the websocket or HTTP stream connection on which this message arrived; see `Connect.state`."""
+        if self._connection is None:
+            raise AttributeError(f"a resource of kind {self.resource.kind!r} has no connection, and so no state")
+        if self._connection.state is None:
+            self._connection.state = {}
+        return self._connection.state
 
     async def checkpoint(self, value: Json | bytes) -> None:
         """Save *value* as the application's position and wait until it is stored; see `Hold.checkpoint`."""
@@ -66,9 +85,21 @@ class Message:
         Raises:
             Permanent: Resources of this kind have no connection of their own.
         """
-        if self._connection is None:
-            raise Permanent(f"a resource of kind {self.resource.kind!r} has no connection of its own")
-        self._connection.reconnect(why)
+        self._own_connection().reconnect(why)
+
+    def fail(self, error: HandlerError) -> None:
+        """
+        Close the connection as `reconnect` does, and treat *error* as if the `on_connect` hook had raised it.
+
+        Use it when a message says that the credentials were revoked. Raising `Permanent` would only skip that message.
+
+        Raises:
+            Permanent: Resources of this kind have no connection of their own.
+            TypeError: *error* is not an instance of `Temporary`, `Permanent`, `Reconnect` or `Elsewhere`.
+        """
+        if not isinstance(error, HandlerError):
+            raise TypeError(f'expected an exception such as Permanent("why"), not {type(error).__name__}')
+        self._own_connection().fail(error)
 
     async def publish(
         self, topic: str, payload: bytes | str | Json, *, event_id: str | None = None, timeout: Timeout = 10
@@ -80,3 +111,8 @@ class Message:
         already have published the same event.
         """
         return await self.hold.publish(topic, payload, event_id=event_id, timeout=seconds_of(timeout))
+
+    def _own_connection(self) -> MessageConnection:
+        if self._connection is None:
+            raise Permanent(f"a resource of kind {self.resource.kind!r} has no connection of its own")
+        return self._connection

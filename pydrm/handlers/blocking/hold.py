@@ -18,7 +18,7 @@ from pydrm.agent.events.publishing import Publication
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.message import Message
 from pydrm.core.state.records.resource import Json, Resource
-from pydrm.errors import Fenced, Temporary
+from pydrm.errors import Fenced, HandlerError, Temporary
 from pydrm.handlers.blocking.calls import BlockingCalls
 from pydrm.system.log import event, get_logger
 from pydrm.system.threads import Pool, attempt, without_exit
@@ -472,6 +472,10 @@ class BlockingMessage:
     def reconnect(self, why: str = "") -> None:
         """Close the connection on which this message arrived and open a new one."""
         self.hold._call(self._message.reconnect, why)
+
+    def fail(self, error: HandlerError) -> None:
+        """Close that connection, and treat *error* as if the `on_connect` hook had raised it."""
+        self.hold._call(self._message.fail, error)
 
     def publish(
         self, topic: str, payload: bytes | str | Json, *, event_id: str | None = None, timeout: Timeout = 10

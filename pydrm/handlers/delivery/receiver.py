@@ -24,7 +24,8 @@ from pydrm.agent.handles.failure import FailedAttempt, Origin
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.message import Message
 from pydrm.core.state.records.resource import Json
-from pydrm.errors import InvalidResource, Reconnect
+from pydrm.errors import HandlerError, InvalidResource, Reconnect
+from pydrm.handlers.delivery.app_errors import for_handle, is_from_pydrm
 from pydrm.handlers.delivery.bursts import free_space
 from pydrm.handlers.delivery.callbacks import Callback, CallbackFailed, call
 from pydrm.handlers.delivery.counters import Counts
@@ -132,9 +133,11 @@ class Receiver(Deliverer[T, M]):
         broken: Why this node aborted the connection, or "".
         is_broken_by_app: Whether the application's hook or slow callback was the reason.
         given_up: Why a reconnect was requested, or None.
+        raised: The error with which the application has ended the connection, or None. The handler raises it.
+        state: See `Message.state`. None until it is needed.
     """
 
-    __slots__ = ("_idle", "_options", "broken", "given_up", "is_broken_by_app")
+    __slots__ = ("_idle", "_options", "broken", "given_up", "is_broken_by_app", "raised", "state")
 
     PROPAGATED_ERRORS = (Reconnect,)
     UNUSABLE = "message.unusable"
@@ -145,6 +148,8 @@ class Receiver(Deliverer[T, M]):
         self.broken = ""
         self.is_broken_by_app = False
         self.given_up: str | None = None
+        self.raised: HandlerError | None = None
+        self.state: dict[str, Any] | None = None
         self._options = options
         self._idle: IdleTimer | None = None
 
@@ -166,6 +171,12 @@ class Receiver(Deliverer[T, M]):
         if not self.broken:
             self.broken, self.is_broken_by_app = why, by_app
         self._abort()
+
+    def fail(self, error: HandlerError) -> None:
+        """Close the connection as `reconnect` does, and set `raised`. The first error that is a failure counts."""
+        if self.raised is None or (isinstance(self.raised, Reconnect) and not isinstance(error, Reconnect)):
+            self.raised = for_handle(self._hold, error)
+        self.reconnect(str(self.raised))
 
     def lost(self) -> FailedAttempt:
         """Describe the connection that `force_close` has aborted. The cause is not redacted."""
@@ -258,6 +269,8 @@ class Receiver(Deliverer[T, M]):
             queue.done()
 
     def _reconnecting(self, request: Reconnect) -> Exception:
+        if not is_from_pydrm(request):
+            self.fail(request)
         self.reconnect(str(request))
         return self._closed()
 
