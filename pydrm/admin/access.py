@@ -77,7 +77,7 @@ class Access:
 
     def load(self, cluster: str) -> None:
         """
-        Load the token files and the TLS files.
+        Load the token files and the TLS files. A later change of the working directory doesn't affect their paths.
 
         Args:
             cluster: The name of the cluster whose certificates are accepted.
@@ -89,6 +89,7 @@ class Access:
         self._tokens.load()
         self._read_tokens.load()
         if self._tls_files:
+            self._tls_files = {name: path.absolute() for name, path in self._tls_files.items()}
             self._tls_stamp = self._stamp_tls_files()
             self._context = self._read_context()
 
@@ -152,6 +153,7 @@ class _TokenFile:
         """Read the file. If that raises ConfigurationError, no token is accepted."""
         if self.path is None:
             return
+        self.path = self.path.absolute()
         self._stamp, self._tokens = stamp(self.path), []
         self._tokens = [token.encode() for token in tokens_in(self.path, self._field)]
         if any(len(token) < _TOKEN_LENGTH_MIN for token in self._tokens):

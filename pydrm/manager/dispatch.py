@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
 import time
 from collections.abc import Callable, Coroutine
 from functools import wraps
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, cast
 
 from pydrm.errors import ClusterRefused, Unavailable
+from pydrm.manager.lifecycle.calls import stopping
 from pydrm.text.timeouts import Timeout, seconds_of
 
 if TYPE_CHECKING:
     from pydrm.manager.web.remote_node import RemoteNode
 
-__all__ = ["NotLoaded", "RunsElsewhere", "Timeout", "forward_to_node", "on_node_loop", "seconds_of"]
+__all__ = ["IS_REMOTE", "NotLoaded", "RunsElsewhere", "Timeout", "forward_to_node", "on_node_loop", "seconds_of"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -28,6 +30,9 @@ _RETRY_S = 0.05
 _LIFECYCLE = ("stop", "wait_closed")
 # These look for the holder in this node's copy of the state, which is incomplete until the node has joined.
 _RELAYED = ("send", "reconnect", "refresh")
+
+# Set in the node's own servers. Their clients retry elsewhere by themselves, so their calls are never forwarded.
+IS_REMOTE = contextvars.ContextVar("pydrm_is_remote", default=False)
 
 
 class RunsElsewhere(Unavailable):
@@ -76,6 +81,8 @@ def on_node_loop(
         is_starting = node is not None and not node.has_joined and method.__name__ in _RELAYED
         try:
             with node.calls.admit() if node is not None and is_work else contextlib.nullcontext():
+                if node is not None and method.__name__ in _RELAYED and node.relay.is_stopping:
+                    raise stopping("nothing was sent")
                 return await method(self, *args, **kwargs)
         except ClusterRefused as rejected:
             if not is_starting or rejected.reason != "not-found":
@@ -170,7 +177,7 @@ def _why_not_joined(owner: HasNode) -> str:
 
 def _loop_of(owner: HasNode) -> asyncio.AbstractEventLoop | None:
     try:
-        loop: asyncio.AbstractEventLoop = owner._running().loop
+        loop: asyncio.AbstractEventLoop = owner._running(is_new_call=True).loop
         return loop
     except RunsElsewhere:
         raise

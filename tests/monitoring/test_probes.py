@@ -214,7 +214,7 @@ def test_full_disk_fails_livez_and_prints_one_line_without_logging(tmp_path: Pat
 
     assert "File too large" in ran.stdout
     [line] = ran.stderr.splitlines()
-    assert line.startswith("node a is stopping: writing to data failed: [Errno 27] File too large")
+    assert line.startswith(f"node a is stopping: writing to {tmp_path}/data failed: [Errno 27] File too large")
 
 
 IDLE = """

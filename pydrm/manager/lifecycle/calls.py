@@ -17,24 +17,29 @@ class Calls:
 
     def __init__(self) -> None:
         self._count = 0
-        self._is_closed = False
+        self.is_closed = False
 
     @contextmanager
     def admit(self) -> Iterator[None]:
         """Count a call for the duration of the block. Raises Unavailable with `unsent` after `close`."""
-        if self._is_closed:
-            error = Unavailable("this node is stopping; nothing was sent")
-            error.unsent = error.stopped = True
-            raise error
+        if self.is_closed:
+            raise stopping("nothing was sent")
         self._count += 1
         try:
             yield
         finally:
             self._count -= 1
 
-    async def close(self, clock: Clock) -> None:
+    async def close(self, clock: Clock, timeout_s: float = FINISH_TIMEOUT_S) -> None:
         """Reject new calls, and wait briefly for the others, whose outcome would be unknown once the engine stops."""
-        self._is_closed = True
-        deadline = clock.now() + FINISH_TIMEOUT_S
+        self.is_closed = True
+        deadline = clock.now() + timeout_s
         while self._count and clock.now() < deadline:
             await clock.sleep(_POLL_S)
+
+
+def stopping(consequence: str) -> Unavailable:
+    """Return the error for a call that a stopping node rejects."""
+    error = Unavailable(f"this node is stopping; {consequence}")
+    error.unsent = error.stopped = True
+    return error

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 from pydrm.agent.agent import Agent
 from pydrm.config.config import Config
@@ -50,19 +50,19 @@ class Handover:
         self._agent = agent
         self._clock = clock
         self._has_failed = has_failed
+        self._deadline = clock.now() + config.drain_timeout
+        self._quorum_lost_at = math.inf
 
     async def run(self) -> None:
         """Hand over this node's resources; stop trying early when no other node can take them."""
-        if not self._has_recipients():
+        if not self.has_recipients():
             return
         me = (self._config.node, self._agent.incarnation)
         began = self._clock.now()
         at_first = self._engine.state.held_count(*me)
-        deadline = began + self._config.drain_timeout
         self._agent.hand_over_by(began + _DRAIN_TARGET * self._config.drain_timeout)
         drain = asyncio.create_task(self._propose_drain(*me))
-        takeover_possible = self._takeover_possible()
-        while self._clock.now() < deadline and not self._has_failed() and next(takeover_possible):
+        while self.has_time() and self.has_recipients() and self.has_quorum():
             if drain.done() and (not drain.result() or not self._engine.state.held_count(*me)):
                 break
             await self._clock.sleep(POLL_S)
@@ -70,7 +70,7 @@ class Handover:
             left = [resource for resource, _ in self._engine.state.held_by(*me)]
             if left:
                 why = "no other node could take them"
-                if self._clock.now() >= deadline:
+                if self._clock.now() >= self._deadline:
                     why = _too_slow(self._clock.now() - began, at_first - len(left), len(left))
                 logger.warning(
                     "%s not handed over, because %s: %s",
@@ -81,6 +81,32 @@ class Handover:
                 )
         drain.cancel()
 
+    async def release_rest(self) -> None:
+        """
+        Release the remaining assignments, which also moves the leadership. Call it once all handles are closed.
+
+        If the process is then killed, no resource waits for its lease, and the cluster doesn't count a crash.
+        """
+        if await self._propose_drain(self._config.node, self._agent.incarnation):
+            self._agent.release_all()
+
+    def has_time(self) -> bool:
+        """Return whether `drain_timeout` has not elapsed, and the node has not failed."""
+        return self._clock.now() < self._deadline and not self._has_failed()
+
+    def has_quorum(self) -> bool:
+        """Return false once calls of this method have seen no quorum for `MAJORITY_LOST_S`."""
+        now = self._clock.now()
+        self._quorum_lost_at = math.inf if self._engine.status().has_majority else min(self._quorum_lost_at, now)
+        return now - self._quorum_lost_at < MAJORITY_LOST_S
+
+    def has_recipients(self) -> bool:
+        """Return whether another node is running and not stopping."""
+        return any(
+            node.state is NodeState.ALIVE and node.name != self._config.node
+            for node in list(self._engine.state.nodes.values())
+        )
+
     async def _propose_drain(self, node: str, incarnation: int) -> bool:
         try:
             response = await self._engine.propose(Drain(node, incarnation), timeout=self._config.drain_timeout)
@@ -88,20 +114,6 @@ class Handover:
             logger.warning("cannot hand over: %s", error, extra=event("node.not_handed_over", node=node))
             return False
         return isinstance(response, Done)
-
-    def _takeover_possible(self) -> Iterator[bool]:
-        """Yield at each step whether another node can still take over resources."""
-        majority_at = self._clock.now()
-        while True:
-            if self._engine.status().has_majority:
-                majority_at = self._clock.now()
-            yield self._has_recipients() and self._clock.now() - majority_at < MAJORITY_LOST_S
-
-    def _has_recipients(self) -> bool:
-        return any(
-            node.state is NodeState.ALIVE and node.name != self._config.node
-            for node in list(self._engine.state.nodes.values())
-        )
 
 
 async def wait_for_successor(engine: Engine, clock: Clock) -> None:

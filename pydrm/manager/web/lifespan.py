@@ -4,7 +4,7 @@ Runs a node inside a web server's lifespan.
 A server starts serving once its lifespan has started, and ends the lifespan after the last client has disconnected.
 Neither suits a node: it may have to wait for other replicas, which may be waiting for this server, and a single open
 event stream would block its handover. So the node joins in the background and hands over as soon as the server receives
-a stop signal. The server's own signal handlers are chained, not replaced.
+a stop signal, but serves calls until the lifespan ends. The server's own signal handlers are chained, not replaced.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import logging
 import os
 import signal
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from functools import partial
 from types import FrameType
 from typing import Any, Protocol
@@ -41,13 +41,16 @@ class Startable(Protocol):
 
 @contextlib.asynccontextmanager
 async def lifespan(
-    manager: Startable, *, hand_over_at_signal: bool, on_signal: Callable[[], None] = lambda: None
+    manager: Startable,
+    *,
+    hand_over: Callable[[], Coroutine[Any, Any, None]] | None = None,
+    on_signal: Callable[[], None] = lambda: None,
 ) -> AsyncIterator[None]:
     """
     Run the node of *manager* for the duration of the block, and stop the server if the node fails.
 
     Args:
-        hand_over_at_signal: Whether to stop the node on SIGTERM or SIGINT instead of waiting for the end of the block.
+        hand_over: Runs on the first SIGTERM or SIGINT. It must return once the manager has been stopped.
         on_signal: Called from the signal handler on SIGTERM and SIGINT.
 
     Raises:
@@ -57,15 +60,14 @@ async def lifespan(
     # The loop only keeps weak references to its tasks.
     stops: set[asyncio.Task[None]] = set()
 
-    def hand_over() -> None:
-        if not stops:
-            stops.add(asyncio.create_task(manager.stop(), name="pydrm stop"))
+    def begin_handover() -> None:
+        if hand_over is not None and not stops:
+            stops.add(asyncio.create_task(hand_over(), name="pydrm stop"))
 
     def notice(number: signal.Signals) -> None:
         record_signal(number)
         on_signal()
-        if hand_over_at_signal:
-            loop.call_soon_threadsafe(hand_over)
+        loop.call_soon_threadsafe(begin_handover)
 
     started = asyncio.Event()
     task = asyncio.create_task(_until_closed(manager, started), name="pydrm lifespan")

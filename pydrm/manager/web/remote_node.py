@@ -29,13 +29,21 @@ _THREADS = 32
 _QUERY_TIMEOUT_S = 1.0
 
 _RETRY_S = 0.1
+# How often a call is retried while no worker seems to stay. One that does shows itself in this time.
+_LAST_RETRIES = 5
 
 # These calls are retried even if the node may have received the request.
 _RETRIED = ("history", "refresh")
 
 
 class RemoteNode:
-    def __init__(self, socket: Path) -> None:
+    """
+    Args:
+        may_return: Returns whether a worker may still start the node, so that calls should wait for it.
+    """
+
+    def __init__(self, socket: Path, may_return: Callable[[], bool] = lambda: True) -> None:
+        self._may_return = may_return
         address = f"unix:{socket}"
         self._address = Address.read(address)
         self._client = Client([address])
@@ -58,12 +66,14 @@ class RemoteNode:
         # A hold exists only where its handler runs.
         options.pop("hold", None)
         deadline_s = time.monotonic() + seconds_of(options.get("timeout", 10))
+        retries = _LAST_RETRIES
         while True:
             call = partial(method, *arguments, **options)
             try:
                 return await asyncio.get_running_loop().run_in_executor(self._threads, call)
             except Unavailable as error:
-                if not (error.unsent or name in _RETRIED) or time.monotonic() >= deadline_s:
+                retries = _LAST_RETRIES if self._may_return() else retries - 1
+                if not (error.unsent or name in _RETRIED) or time.monotonic() >= deadline_s or retries < 0:
                     raise
             await asyncio.sleep(_RETRY_S)
 

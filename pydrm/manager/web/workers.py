@@ -6,6 +6,11 @@ Shares one node among all workers of a web server.
     Rule 3.  They keep polling the lock, so one of them takes over soon after the node's worker exits.
     Rule 4.  This only applies to processes that a web server started as workers. Any other second process on the same
              data directory is an error.
+    Rule 5.  After a stop signal, a worker no longer takes over, but its requests may still make calls. The node serves
+             them until no worker has a shared lock on the file `serving`.
+    Rule 6.  If another worker is not stopping, the node stops at once instead, so that this successor can reopen the
+             resources. Each waiting worker keeps creating the file `standby`, and each stopping one deletes it. So a
+             worker that hangs doesn't count.
 
 A single-node cluster without a data directory uses a temporary one for as long as any worker is alive. Otherwise, the
 resources would be lost when another worker takes over.
@@ -17,12 +22,14 @@ import asyncio
 import contextlib
 import errno
 import fcntl
+import math
 import multiprocessing
 import os
 import shutil
 import signal
 import sys
 import tempfile
+import time
 from collections.abc import Callable
 from hashlib import blake2b
 from pathlib import Path
@@ -36,7 +43,10 @@ from pydrm.system.threads import to_thread
 
 _log = get_logger("pydrm.web.workers")
 
-_POLL_S = 0.2
+_POLL_S = 0.1
+
+# A server signals its workers one after another, so for a moment the others seem to stay.
+_SIGNAL_SPREAD_S = 0.1
 
 _USERS = "users"
 
@@ -62,7 +72,7 @@ class Workers:
         data_dir: The data directory of the node.
         socket: Where the node listens for the other workers.
         is_node: Whether this worker runs the node.
-        is_over: Whether this worker has left and will never run the node again.
+        is_over: Whether this worker neither runs the node nor forwards calls any more.
     """
 
     def __init__(self, cluster: str, node: str, data_dir: Path | None) -> None:
@@ -84,6 +94,14 @@ class Workers:
         self.socket = self._place / "node.sock"
         self._lock: LockedDirectory | None = None
         self._node = node
+        self._standby = self._place / "standby"
+        self._serving: list[int] = []
+        self._stopping_since = math.inf
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether this worker will never start the node again."""
+        return self._stopping_since < math.inf
 
     async def until_turn(self, prepare: Callable[[], None]) -> None:
         """
@@ -97,10 +115,11 @@ class Workers:
             Unavailable: This worker has left.
         """
         logged = False
-        while not self.is_over:
+        while not self.is_stopping:
             try:
                 self._lock = LocalDisk().lock(self._place)
             except ConfigurationError:
+                self._begin_serving()
                 if not logged:
                     _log.info(
                         "another worker of this web server runs node %s and its callbacks; forwarding calls to it",
@@ -112,6 +131,7 @@ class Workers:
             except OSError as error:
                 raise ConfigurationError(f"{self._place} cannot be used: {error.strerror}", field="data_dir") from error
             else:
+                self._begin_serving()
                 self.is_node = True
                 return
         raise Unavailable("this worker was stopped before it could run the node")
@@ -127,19 +147,57 @@ class Workers:
             if prepare is not None:
                 await to_thread(prepare)
             await asyncio.sleep(_POLL_S)
-            while not self.is_over and not _lock_all(files):  # noqa: ASYNC110 (flock has no event to wait on)
+            while not self.is_stopping and not _lock_all(files):
+                with contextlib.suppress(OSError):
+                    self._standby.touch(0o600, exist_ok=False)
                 await asyncio.sleep(_POLL_S)
+
+    def _begin_serving(self) -> None:
+        if not self._serving:
+            with contextlib.suppress(OSError):
+                self._serving.append(os.open(self._place / "serving", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600))
+                keep_from_children(self._serving[0])
+                fcntl.flock(self._serving[0], fcntl.LOCK_SH)
+
+    def begin_stopping(self) -> None:
+        """Stop waiting for a turn (rules 5 and 6). Idempotent."""
+        if not self.is_stopping:
+            self._stopping_since = time.monotonic()
+            with contextlib.suppress(OSError):
+                self._standby.unlink()
+
+    def has_successor(self) -> bool:
+        """Return whether this worker is stopping, and another one stays to run the node."""
+        return time.monotonic() >= self._stopping_since + _SIGNAL_SPREAD_S and self._standby.exists()
+
+    async def finds_successor(self) -> bool:
+        """Like `has_successor`, but first give the other workers time to show themselves."""
+        if self.is_stopping and not self.has_successor():
+            await asyncio.sleep(self._stopping_since + _SIGNAL_SPREAD_S + 2 * _POLL_S - time.monotonic())
+        return self.has_successor()
+
+    def are_others_serving(self) -> bool:
+        """Return whether another worker may still make calls. Call it only once this worker makes none."""
+        is_last = _lock_all(self._serving)
+        for descriptor in self._serving:
+            fcntl.flock(descriptor, fcntl.LOCK_UN)
+        return not is_last
 
     def leave(self) -> None:
         """Let another worker run the node. Call this after the node has stopped. Idempotent."""
-        self.is_over = True
+        self.begin_stopping()
+        if self.is_node:
+            self.is_node, self.is_over = False, self.is_over or not self.has_successor()
         lock, self._lock = self._lock, None
         if lock is not None:
             lock.release()
 
     def close(self) -> None:
         """Leave, and delete the temporary directory if no other worker uses it."""
+        self.is_over = True
         self.leave()
+        while self._serving:
+            os.close(self._serving.pop())
         if self._temp_dir is not None:
             self._temp_dir.leave()
 

@@ -176,7 +176,7 @@ def test_failed_node_stops_the_server_and_reports_once_without_logging(
 
     async def program() -> None:
         manager = Failing(joined=joined)
-        async with lifespan(manager, hand_over_at_signal=True):
+        async with lifespan(manager):
             manager.fail.set()
             await until(lambda: server_signals)
 
@@ -192,7 +192,7 @@ def test_a_process_without_a_server_is_not_ended():
 
     async def program() -> None:
         manager = Failing()
-        async with lifespan(manager, hand_over_at_signal=True):
+        async with lifespan(manager):
             manager.fail.set()
             await asyncio.sleep(0.05)
 
