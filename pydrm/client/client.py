@@ -453,12 +453,7 @@ class Client:
     def resources(self) -> list[ResourceRow]:
         """Return all resources known to the responding node, sorted by id."""
         rows: list[ResourceRow] = self._nodes.get("/v1/resources")
-        if rows and "origin" not in set(rows[0]):
-            # Nodes before 0.4.0 don't send these fields.
-            for row in rows:
-                origin = "unknown" if row["state"] in _FAILING_STATES else None
-                row.update({"failing_since": None, "origin": origin, "cause": ""})
-        return rows
+        return [_completed(row) for row in rows]
 
     def resource(self, id: str | Resource) -> ResourceRow | None:
         """Return one row of `resources`, without listing the others, or None if there is no such resource."""
@@ -469,7 +464,7 @@ class Client:
             if (error.reason if isinstance(error, ClusterRefused) else error.field) not in _NO_SUCH_ROUTE:
                 raise
             return next((row for row in self.resources() if row["id"] == id_of(id)), None)
-        return row
+        return _completed(row) if row is not None else None
 
     def compare(
         self, *resources: Resource | Iterable[Resource], timeout: Timeout = CLIENT_DEFAULT
@@ -599,3 +594,11 @@ def _addresses(admin: str | Iterable[str] | None) -> list[Address]:
 def _path(given: Path | str | None, variable: str) -> Path | None:
     text = unquoted(os.environ.get(variable, "")) if given is None else str(given)
     return Path(text).expanduser() if text else None
+
+
+def _completed(row: ResourceRow) -> ResourceRow:
+    """Add the fields that nodes before 0.4.0 or 0.5.0 don't send."""
+    row.setdefault("origin", "unknown" if row["state"] in _FAILING_STATES else None)
+    row.setdefault("origin_since", row.setdefault("failing_since", None))
+    row.setdefault("cause", "")
+    return row

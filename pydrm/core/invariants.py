@@ -322,7 +322,7 @@ def _check_failing(state: State) -> Iterator[str]:
         record, assignment = state.records.get(name), state.assignments.get((name, 0))
         if record is None or assignment is None or assignment.phase is Phase.REMOVING:
             yield f"{name} is failing and removed"
-        elif record.suspension is not None and name not in state.quarantined:
+        elif record.suspension is not None and name not in state.quarantined and not record.is_self_paused:
             yield f"{name} is failing and paused"
     if state.failing and not protocol_active(state.settings, Since.FAILURE_RECORDS):
         yield "failures are recorded before protocol 5"

@@ -66,4 +66,5 @@ class Since:
     FAIR_HISTORY = 5  # a full history first evicts the rows that a resource has beyond its latest few
 
     # Protocol 6: 0.5.0.
-    ORIGIN_SINCE = 6  # a failure record says since when its origin has applied
+    FAILURE_SCOPES = 6  # a failure record says what has failed, and since when its origin has applied
+    SELF_PAUSE_IS_FAILING = 6  # a webhook that pauses itself keeps its failure record

@@ -194,6 +194,12 @@ class _Recorder:
     def explain(self, attempt: object) -> None:
         """Ignore it; `states` has what the handler reported."""
 
+    def record_work(self, scopes: object) -> None:
+        """Ignore it, like `explain`."""
+
+    def record_failure(self, attempt: object, ago_s: float = 0.0) -> None:
+        """Ignore it, like `explain`."""
+
     def waiting(self, key: object, text: str) -> None:
         """Ignore it, because it depends on timing."""
 

@@ -19,7 +19,7 @@ from typing import TypeVar, cast
 import attrs
 
 from pydrm.agent.reports.truncation import message_of, shown
-from pydrm.core.state.records.failures import CAUSE_CHARACTERS_MAX, Fault
+from pydrm.core.state.records.failures import CAUSE_CHARACTERS_MAX, Fault, Scope
 from pydrm.core.state.records.failures import Origin as Origin
 from pydrm.errors import ConfigurationError, DrmError, Elsewhere, HandlerError, Permanent, Reconnect, Temporary
 
@@ -38,6 +38,12 @@ _NETWORK_SUMMARIES: tuple[tuple[type[OSError], str], ...] = (
     (TimeoutError, "the server did not respond in time"),
     (ConnectionError, "the connection was lost"),
 )
+# By OpenSSL's X509_V_ERR code. Other errors, such as an unknown issuer, may be due to this node's CA certificates.
+_CERTIFICATE_SUMMARIES = {
+    10: "the server's certificate has expired",
+    62: "the server's certificate is for another host",
+    64: "the server's certificate is for another host",
+}
 
 E = TypeVar("E", bound=HandlerError)
 
@@ -59,6 +65,8 @@ class FailedAttempt:
         raised: Which of the four errors of a handler was raised. None for a response that `decide` is yet to judge.
         delay_s: The delay of `Temporary`, if any.
         arose, brief: Override `origin` and `summary`. *brief* must not contain any foreign text.
+        scope: What has failed; see `work_record`. None if it says nothing against the resource, such as the normal end
+            of a connection that delivered messages.
     """
 
     cause: str
@@ -75,6 +83,7 @@ class FailedAttempt:
     delay_s: float | None = None
     arose: Origin | None = None
     brief: str = ""
+    scope: Scope | None = Scope.ATTEMPT
 
     @classmethod
     def of(cls, error: BaseException) -> FailedAttempt:
@@ -106,6 +115,8 @@ class FailedAttempt:
         """Add what the network *error* of a built-in kind, or its cause, reveals. *is_direct* is false with a proxy."""
         cause: BaseException | None = error
         for _ in range(_CAUSES_MAX):
+            if is_direct and (certain := _CERTIFICATE_SUMMARIES.get(_verify_code(cause))):
+                return attrs.evolve(self, brief=certain, arose=Origin.THIRD_PARTY)
             for network_error, brief in _NETWORK_SUMMARIES:
                 if isinstance(cause, network_error) and is_direct:
                     is_certain = network_error is ConnectionRefusedError
@@ -309,3 +320,8 @@ def delay_of(error: BaseException) -> float | None:
         return None
     bounded = float(min(max(delay, 0), DELAY_MAX_S))
     return None if isnan(bounded) else bounded
+
+
+def _verify_code(error: BaseException | None) -> int:
+    # aiohttp wraps the error in one of the same class.
+    return getattr(getattr(error, "certificate_error", error), "verify_code", 0)

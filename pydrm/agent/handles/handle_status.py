@@ -7,31 +7,35 @@ a status that is set again unchanged is not reported.
 
 from __future__ import annotations
 
+import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from typing import Any, Self
 
 import attrs
 
 from pydrm.agent.budgets.limiter import Gate
+from pydrm.agent.handles.early_attempts import is_connectionless
 from pydrm.agent.handles.failure import FailedAttempt
 from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.work_record import SESSION_SCOPES, WorkRecord
+from pydrm.agent.handles.work_record import STABLE_S as STABLE_S
 from pydrm.agent.reconcile import HandleStage
 from pydrm.agent.reports.truncation import Errors, shown
 from pydrm.core.state.records.assignments import AssignmentKey, Condition
-from pydrm.core.state.records.failures import Fault
+from pydrm.core.state.records.failures import Scope
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
 
 logger = get_logger("pydrm.agent.handle")
 
-# Once a resource has been open for this long, its failure count and its backoff are reset.
-STABLE_S = 5.0
-
 # The time of the next attempt is only reported for longer delays, because each report costs a Raft log entry.
 NEXT_ATTEMPT_SHOWN_S = 1.0
 
-_UNEXPLAINED = FailedAttempt("").fault
+CHECK_S = 1.0
+
+_UNEXPLAINED = FailedAttempt("")
 
 
 class HandleStatus:
@@ -47,14 +51,16 @@ class HandleStatus:
         stall, stall_ms: What the running handler is going to retry, or "", and when. They only affect the status.
         proven: Whether the cluster may forget which nodes gave the resource up; see `health.stability`.
         failing_s: How long it had been failing when it was given up, or 0 if the failure count was the cause.
-        fault: Where and how it last failed. None if it hasn't, or if a request has succeeded since.
         errors: The errors since it was last open for `STABLE_S`, or None.
     """
 
     __slots__ = (
+        "_check",
         "_clock",
+        "_cluster_ms",
+        "_explanation",
         "_gate",
-        "_is_explained",
+        "_messages_before",
         "_on_change",
         "_on_give_up",
         "_on_open",
@@ -63,7 +69,6 @@ class HandleStatus:
         "detail",
         "errors",
         "failing_s",
-        "fault",
         "hold",
         "key",
         "next_try_ms",
@@ -85,6 +90,7 @@ class HandleStatus:
         on_change: Callable[[Self], None],
         on_give_up: Callable[[Self], None],
         on_open: Callable[[Self], None],
+        cluster_ms: Callable[[], int],
     ) -> None:
         self.key = key
         self.token = token
@@ -98,9 +104,11 @@ class HandleStatus:
         self.proven = False
         self.errors: Errors | None = None
         self.failing_s = 0
-        self.fault: Fault | None = None
-        # Whether `fault` describes the next report of a failure.
-        self._is_explained = False
+        # Describes the next report of a failure.
+        self._explanation: FailedAttempt | None = None
+        self._messages_before = 0
+        self._check: asyncio.TimerHandle | None = None
+        self._cluster_ms = cluster_ms
         self.hold: Hold | None = None
         self.opened_at: float | None = None
         self._clock = clock
@@ -155,13 +163,9 @@ class HandleStatus:
         return self.opened_at is not None and self._clock.now() - self.opened_at >= STABLE_S
 
     def explain(self, attempt: FailedAttempt | None) -> None:
-        """Set `fault` for the failure that is reported next, or clear it because a request has succeeded."""
-        self._is_explained = attempt is not None
-        if attempt is not None:
-            self.record_fault(attempt)
-            return
-        self.fault = None
-        if self.stage is HandleStage.LIVE and self.condition is Condition.OPEN:
+        """Describe the failure that is reported next, or say with None that a request has succeeded."""
+        self._explanation = attempt and attempt.without_error()
+        if attempt is None and self.stage is HandleStage.LIVE and self.condition is Condition.OPEN:
             self._on_change(self)
 
     def set_detail(self, detail: str) -> None:
@@ -180,7 +184,9 @@ class HandleStatus:
 
     def stalled(self, detail: str, delay_s: float = 0.0) -> None:
         """Set `stall`. It is ignored once the handle is closing."""
-        self._is_explained = False
+        attempt, self._explanation = self._explanation, None
+        if detail and attempt is not None:
+            self.record_failure(attempt)
         stall = (shown(detail), self._wall_ms_after(delay_s) if detail else 0)
         # Each report is a Raft log entry, and thousands of callbacks may be retrying during one database outage.
         if self.stage is HandleStage.LIVE and stall != (self.stall, self.stall_ms):
@@ -197,11 +203,45 @@ class HandleStatus:
         self.failing_s = failing_s
         self._on_give_up(self)
 
-    def record_fault(self, attempt: FailedAttempt) -> None:
-        """Set `fault` to that of *attempt*."""
-        if attempt.brief and self.hold is not None:
-            attempt = attrs.evolve(attempt, brief=self.hold.without_registered(attempt.brief))
-        self._set_fault(attempt.fault)
+    def record_work(self, scopes: Iterable[Scope]) -> None:
+        """Record that work was done, which ends the failures in *scopes*."""
+        with self._recording() as work:
+            work.worked(scopes, self._now_ms())
+
+    def record_failure(self, attempt: FailedAttempt, ago_s: float = 0.0) -> None:
+        """Record an attempt that began to fail *ago_s* seconds ago, without changing the condition."""
+        if attempt.scope is None or self.hold is None or self.stage is not HandleStage.LIVE:
+            return
+        fault = attrs.evolve(attempt, brief=self.hold.without_registered(attempt.brief)).fault
+        with self._recording() as work:
+            work.failed(attempt.scope, fault, self._clock.now(), self._now_ms() - round(ago_s * 1000))
+
+    def record_end(self, attempt: FailedAttempt, *, is_failure: bool) -> None:
+        """Record the work of the run that has ended with *attempt*. If it ends in `Reconnect`, it is no failure."""
+        self._explanation, proven, scope = None, self._proven(), attempt.scope
+        self.record_work(proven)
+        is_bad_session = scope in SESSION_SCOPES and scope not in proven
+        if is_bad_session:
+            # Recorded first, so that the verdict is dated from the first of these sessions.
+            self.record_failure(attempt)
+        if scope is None and (not is_failure or proven):
+            self.record_work((Scope.ATTEMPT,))
+        elif is_failure and not (is_bad_session and scope is not None and self.fails_in(scope)):
+            self.record_failure(
+                attrs.evolve(attempt, scope=Scope.ATTEMPT) if scope in (None, *SESSION_SCOPES) else attempt
+            )
+        if self.opened_at is not None and not is_bad_session:
+            self.record_work(SESSION_SCOPES)
+
+    def fails_in(self, scope: Scope) -> bool:
+        return self.hold is not None and self.hold._state.work.fails_in(scope)
+
+    def watch_recovery(self) -> None:
+        """While a failing connection is open, check periodically whether it works. This keeps messages cheap."""
+        hold = self.hold
+        is_due = self._check is None and hold is not None and hold._state.work.is_failing
+        if is_due and self.condition is Condition.OPEN and self._has_connection and self.stage is HandleStage.LIVE:
+            self._check = asyncio.get_running_loop().call_later(CHECK_S, self._check_recovery)
 
     def report_failure(
         self, condition: Condition, detail: str, error: BaseException | None = None, delay_s: float = 0.0
@@ -237,23 +277,65 @@ class HandleStatus:
         if condition is Condition.OPEN and (self.opened_at is None or self.condition is not Condition.OPEN):
             self.opened_at = self._clock.now()
             self._on_open(self)
+            if self.hold is not None:
+                self._record_open(self.hold)
+        if condition is not Condition.OPEN and self.condition is Condition.OPEN and self.hold is not None:
+            self._messages_before = self.hold._state.meter.messages
         if condition is not Condition.OPEN:
             self.proven = False
         if self._gate is not None:
             self._gate.record(works=condition is Condition.OPEN)
         self._show(condition, shown(detail), next_try_ms)
+        self.watch_recovery()
 
     def _use_explanation(self, condition: Condition) -> None:
         """Record that the handler itself reports *condition*, whether or not it has called `explain`."""
-        if condition is Condition.RETRYING and not self._is_explained:
-            self._set_fault(_UNEXPLAINED)
-        self._is_explained = False
+        attempt, self._explanation = self._explanation, None
+        if condition is Condition.RETRYING:
+            self.record_failure(attempt or _UNEXPLAINED)
 
-    def _set_fault(self, fault: Fault) -> None:
-        is_shown = self.stall or self.has_failed
-        before, self.fault = self.fault, fault
-        if fault != before and is_shown and self.stage is HandleStage.LIVE:
+    @property
+    def _has_connection(self) -> bool:
+        return self.hold is not None and not is_connectionless(self.hold.resource.kind)
+
+    @contextmanager
+    def _recording(self) -> Iterator[WorkRecord]:
+        """Yield the record, and report the verdict if it changes."""
+        work = self.hold._state.work if self.hold is not None else WorkRecord()
+        before = work.verdict
+        yield work
+        if work.verdict != before and self.stage is HandleStage.LIVE:
             self._on_change(self)
+            self.watch_recovery()
+
+    def _record_open(self, hold: Hold) -> None:
+        work, now_ms = hold._state.work, self._now_ms()
+        # An ordinary reconnect ends its failure with the report that it is open, which saves a Raft log entry.
+        is_brief = now_ms - work.verdict.since_ms < 1000 * STABLE_S and (self.errors is None or self.errors.count <= 1)
+        has_reconnected = is_brief and work.is_own and self._has_connection
+        work.worked((Scope.STARTUP, Scope.ATTEMPT) if has_reconnected else (Scope.STARTUP,), now_ms)
+
+    def _proven(self) -> list[Scope]:
+        """Return the scopes in which the open connection has worked."""
+        since, hold = self.open_since, self.hold
+        if since is None or hold is None or not self._has_connection:
+            return []
+        scopes = hold._state.work.proven_by(
+            self._clock.now() - since, hold._state.meter.messages - self._messages_before
+        )
+        is_delivering = self.stall or hold._state.running_call.is_running
+        return [scope for scope in scopes if not (scope is Scope.CALLBACK and is_delivering)]
+
+    def _check_recovery(self) -> None:
+        self._check = None
+        with self._recording() as work:
+            work.worked(self._proven(), self._now_ms())
+            work.expire(self._clock.now(), self._now_ms())
+        self.watch_recovery()
+
+    def _now_ms(self) -> int:
+        """Return the time, but not one before the cluster's. A slow clock must not make a new failure look old."""
+        return max(round(self._clock.wall() * 1000), self._cluster_ms())
 
     def _show(self, condition: Condition, detail: str, next_try_ms: int) -> None:
         self.own_detail = detail

@@ -13,11 +13,15 @@ import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
 
+import attrs
+
+from pydrm.agent.handles.failure import FailedAttempt
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.redaction import loggable
 from pydrm.agent.handles.run import AppFailed, AtRelease, run_app
 from pydrm.agent.reports.truncation import message_of
-from pydrm.errors import ConfigurationError, Fenced, HandlerError, Permanent
+from pydrm.core.state.records.failures import Scope
+from pydrm.errors import ConfigurationError, Fenced, HandlerError, Permanent, Reconnect
 from pydrm.system.log import event, get_logger
 
 logger = get_logger("pydrm.agent.hold_hooks")
@@ -42,8 +46,14 @@ class HoldHooks:
 
     async def assigned(self, hold: Hold) -> None:
         """Run the `on_assigned` hooks; see `run_app`. Once the first has started, a release waits for all of them."""
-        if self._assigned:
-            await run_app(hold, "on_assigned", self._assign, hold, is_hook=True)
+        try:
+            if self._assigned:
+                await run_app(hold, "on_assigned", self._assign, hold, is_hook=True)
+        except HandlerError as error:
+            attrs.evolve(FailedAttempt.of(error), scope=Scope.STARTUP).attach(error)
+            raise
+        if hold._state.last_failure is not None and hold._state.last_failure.raised is Reconnect:
+            hold._record_work((Scope.SESSION,))
 
     async def _assign(self, hold: Hold) -> None:
         for hook in self._assigned:

@@ -78,6 +78,7 @@ class Launcher:
         self._listeners = listeners
         self._early_close = EarlyClose(node.lease, node.clock)
         self._leftovers = Leftovers(node.clock)
+        self._cluster_ms = lambda: node.cluster.state.wall_ms
         self._context = contextvars.copy_context()
 
     def start(
@@ -106,6 +107,7 @@ class Launcher:
             on_give_up=self._listeners.on_give_up,
             on_open=self._listeners.on_open,
             on_gone=self._listeners.on_gone,
+            cluster_ms=self._cluster_ms,
             gate=gate,
             early_close=self._early_close,
             leftovers=self._leftovers,
@@ -125,6 +127,7 @@ class Launcher:
             budget=gate if gate is not None and gate.cooldown_key else None,
             meter=Meter(self.timeline),
         )
+        hold._state.work.inherit(state.failing.get(resource.id), self._node.clock.now())
         # Tokens and revisions come from one counter, so this checkpoint's schedule is that of an older definition.
         saved = state.checkpoints.get(key) if has_schedule(resource.kind) else None
         if saved is not None and saved.token < record.revision:

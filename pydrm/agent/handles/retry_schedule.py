@@ -8,28 +8,25 @@ after too many failures in a row, or after failing for too long. It never starts
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
-from typing import Any
 
 import attrs
 
 from pydrm.agent.budgets.limiter import Gate
 from pydrm.agent.handles.bugs import is_lost_connection
-from pydrm.agent.handles.failure import Decision, Step, decide
+from pydrm.agent.handles.failure import Decision, FailedAttempt, Step, decide
 from pydrm.agent.handles.handle_status import HandleStatus
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.run import HandlerFailed
 from pydrm.agent.handles.running_call import Releasing
 from pydrm.agent.handles.watched_run import ClosedEarly
+from pydrm.agent.handles.work_record import SESSION_SCOPES
 from pydrm.agent.reconcile import HandleStage
 from pydrm.agent.reports.truncation import Errors, shown
 from pydrm.core.state.records.assignments import Condition
+from pydrm.core.state.records.failures import Scope
 from pydrm.errors import Fenced, Temporary
 from pydrm.system.backoff import Backoff
 from pydrm.system.clock import Clock
-
-# A custom handler that raises twice in a row within this time after `ready`, without a message, is shown as retrying.
-SOON_S = 45.0
 
 # The reconnect delay after the application dropped `give_up_after` consecutive connections soon after they opened.
 REST_S = 60.0
@@ -61,7 +58,6 @@ class RetrySchedule:
 
     __slots__ = (
         "_clock",
-        "_early_failures",
         "_failing_since",
         "_failures",
         "_gate",
@@ -81,13 +77,6 @@ class RetrySchedule:
         self._timer: asyncio.TimerHandle | None = None
         # The number of consecutive connections that the application dropped soon after they opened.
         self._short_lived = 0
-        # The number of consecutive runs of a custom handler that raised within `SOON_S` and received no message.
-        self._early_failures = 0
-
-    @property
-    def keeps_relapsing(self) -> bool:
-        """Whether the handler keeps failing soon after `ready`."""
-        return self._early_failures > 1
 
     def after_error(
         self, status: HandleStatus, hold: Hold, error: BaseException
@@ -104,10 +93,11 @@ class RetrySchedule:
         logged = failure.exc_info(hold) if attempt.error is error else None
         hold._state.last_failure = attrs.evolve(attempt, cause=cause, error=None)
         hold._state.early.postpone(decision.not_before_s)
-        self._count_early_failure(status, error, decision, hold)
+        if not (decision.step is Step.REOPEN and hold._state.is_replaced):
+            scope = _scope_of(attempt, error, decision, was_open=status.opened_at is not None)
+            status.record_end(attrs.evolve(attempt, scope=scope), is_failure=decision.step is not Step.REOPEN)
         if decision.step is Step.REOPEN:
             return self._reconnects(status, cause, attempt.wait_s), None
-        status.record_fault(attempt)
         if decision.step is Step.STOP:
             self.stop_timer()
             status.report_failure(Condition.FAILED, cause)
@@ -126,20 +116,6 @@ class RetrySchedule:
         why = hold.redact(why) or _DEFAULT_CAUSES[Step.REOPEN]
         status.report_reconnect(why, 0.0, is_repeated=self._short_lived > 1)
         return 0.0, None
-
-    def show_relapses(self, status: HandleStatus, hold: Hold) -> Coroutine[Any, Any, None]:
-        """Show the reopened resource as retrying. The result ends that after a message or `SOON_S`; run it."""
-        opened_at = self._clock.now()
-
-        async def until_progress() -> None:
-            while not self._has_progressed(hold, opened_at):
-                await self._clock.sleep(1.0)
-            self._early_failures = 0
-            status.stalled("")
-
-        cause = hold._state.last_failure.cause if hold._state.last_failure is not None else status.own_detail
-        status.stalled(f"the handler keeps failing soon after it is ready: {cause}")
-        return until_progress()
 
     def start_timer(self, status: HandleStatus) -> None:
         """Start the timer that gives the resource up once it has been failing for too long. Idempotent."""
@@ -217,25 +193,6 @@ class RetrySchedule:
             status.set_condition(Condition.OPENING, "closed because the lease was about to expire")
         return 0.0
 
-    def _count_early_failure(self, status: HandleStatus, error: BaseException, decision: Decision, hold: Hold) -> None:
-        """Count a run that failed soon after `ready`. It only affects the status, so it never delays a reconnect."""
-        if status.opened_at is None:
-            return
-        # Built-in kinds describe their own failures. Servers drop quiet connections, which then work again.
-        is_routine = (
-            getattr(error, "_pydrm_attempt", None) is not None
-            or not decision.counts
-            or is_lost_connection(error)
-            or error.args == (RETURNED,)
-        )
-        self._early_failures = (
-            0 if is_routine or self._has_progressed(hold, status.opened_at) else self._early_failures + 1
-        )
-
-    def _has_progressed(self, hold: Hold, opened_at: float) -> bool:
-        last_at = hold._state.meter.last_at
-        return (last_at is not None and last_at >= opened_at) or self._clock.now() - opened_at >= SOON_S
-
     def _reset_if_stable(self, status: HandleStatus) -> bool:
         """Forget earlier failures if the last connection was stable, and return whether it was."""
         if is_stable := status.was_stable():
@@ -243,3 +200,17 @@ class RetrySchedule:
             self._failures = self._short_lived = 0
             status.errors = None
         return is_stable
+
+
+def _scope_of(attempt: FailedAttempt, error: BaseException, decision: Decision, *, was_open: bool) -> Scope | None:
+    """Return what has failed when a run ends with *error*, unless its kind has said so."""
+    if attempt.scope is None or attempt.scope in SESSION_SCOPES:
+        return attempt.scope
+    if decision.step is Step.REOPEN:
+        return Scope.SESSION
+    if error.args == (RETURNED,):
+        return None
+    is_custom = getattr(error, "_pydrm_attempt", None) is None
+    # Servers drop quiet connections, which then work again.
+    is_relapse = is_custom and was_open and decision.counts and not is_lost_connection(error)
+    return Scope.HANDLER if is_relapse else attempt.scope

@@ -28,7 +28,9 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.kind import Kind
 from pydrm.agent.handles.redaction import loggable, without_secrets
 from pydrm.agent.handles.running_call import NotCalled, Releasing
+from pydrm.agent.handles.work_record import HANG_S
 from pydrm.agent.reports.truncation import message_of
+from pydrm.core.state.records.failures import Scope
 from pydrm.errors import Fenced, HandlerError, Temporary
 from pydrm.system.log import event, get_logger
 
@@ -135,7 +137,7 @@ async def run_app(
         Fenced: The hold has ended. If it is `NotCalled`, the code was not called.
     """
     running = hold._state.running_call
-    call = None if is_handler else Call(hold, label, timeout_s, at_release is AtRelease.CLEANUP)
+    call = None if is_handler else Call(hold, label, timeout_s, at_release is AtRelease.CLEANUP, origin)
     if at_release is not AtRelease.CLEANUP:
         if not hold.valid:
             raise NotCalled(f"resource {hold.resource.id!r} is no longer held under token {hold.token}")
@@ -250,15 +252,18 @@ def _cancellations() -> int:
 class Call:
     """The timers of one call of `run_app`, unless it calls a handler. Use it only on the event loop."""
 
-    __slots__ = ("_hold", "_slow", "_timeout_s", "_unqueue", "is_cleanup", "is_over", "label", "limit")
+    __slots__ = ("_hold", "_origin", "_slow", "_timeout_s", "_unqueue", "is_cleanup", "is_over", "label", "limit")
 
-    def __init__(self, hold: Hold, label: str, timeout_s: float | None, is_cleanup: bool) -> None:
+    def __init__(
+        self, hold: Hold, label: str, timeout_s: float | None, is_cleanup: bool, origin: Origin = Origin.APP
+    ) -> None:
         self.label = label
         self.is_cleanup = is_cleanup
         self.is_over = False
         self.limit = asyncio.timeout(None)
         self._hold = hold
         self._timeout_s = timeout_s
+        self._origin = origin
         self._slow: asyncio.TimerHandle | None = None
         self._unqueue: Callable[[], object] | None = None
 
@@ -274,8 +279,7 @@ class Call:
         if self._timeout_s is not None:
             self.limit.reschedule(loop.time() + self._timeout_s)
         if self._slow is None and (self._timeout_s is None or self._timeout_s > SLOW_CALL_S):
-            text = f"{self.label} has been running for more than {SLOW_CALL_S:g} s"
-            self._slow = loop.call_later(SLOW_CALL_S, self._hold.waiting, self, text)
+            self._slow = loop.call_later(SLOW_CALL_S, self._show_slow)
 
     def queued(self, unqueue: Callable[[], object], *, pauses: bool) -> None:
         """Record that the code waits for a thread, which *pauses* the timeout. A release calls *unqueue*."""
@@ -300,6 +304,15 @@ class Call:
         self.is_over, self._unqueue = True, None
         self._stop_slow()
         self._hold.waiting(self, "")
+
+    def _show_slow(self) -> None:
+        self._hold.waiting(self, f"{self.label} has been running for more than {SLOW_CALL_S:g} s")
+        # A call with a timeout may take that long, and then fails by itself.
+        if self._timeout_s is None:
+            hung = FailedAttempt("", arose=self._origin, scope=Scope.STARTUP)
+            self._slow = asyncio.get_running_loop().call_later(
+                HANG_S - SLOW_CALL_S, self._hold._record_failure, hung, HANG_S
+            )
 
     def _stop_slow(self) -> None:
         if self._slow is not None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Protocol
 
 import msgspec
@@ -11,6 +12,7 @@ from pydrm.agent.events.deliveries import Deliveries
 from pydrm.agent.events.publishing import Publishing
 from pydrm.agent.handles.failure import FailedAttempt
 from pydrm.core.state.records.assignments import AssignmentKey, Condition
+from pydrm.core.state.records.failures import Scope
 
 
 class CheckpointStore(Protocol):
@@ -48,6 +50,12 @@ class HoldOwner(Protocol):
 
     def explain(self, attempt: FailedAttempt | None) -> None:
         """Record the failure that is reported next, or with None that the third party has accepted a request."""
+
+    def record_work(self, scopes: Iterable[Scope]) -> None:
+        """Record that work was done, which ends the failures in *scopes*."""
+
+    def record_failure(self, attempt: FailedAttempt, ago_s: float = 0.0) -> None:
+        """Record an attempt that began to fail *ago_s* seconds ago, without changing the condition."""
 
     def waiting(self, key: object, text: str) -> None:
         """Show *text* in the detail, until this is called with the same *key* and an empty text."""

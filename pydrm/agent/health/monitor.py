@@ -10,14 +10,21 @@ from pydrm.agent.handles.table import HandleTable
 from pydrm.agent.health.self_check import SelfCheck
 from pydrm.agent.health.slow_calls import SlowCalls
 from pydrm.agent.health.stability import Stability
-from pydrm.agent.health.streaks import Streaks
 from pydrm.agent.local_node import LocalNode
+from pydrm.agent.reconcile import HandleStage
 from pydrm.agent.reports.reporter import Reporter
+from pydrm.agent.reports.truncation import shown
 from pydrm.core.codec import resource_of
-from pydrm.core.commands.handles import Failure, HandleReport
+from pydrm.core.commands.handles import Failure, HandleReport, Streak
+from pydrm.core.decide.handles import in_active_protocol
+from pydrm.core.decide.protocol import protocol_active
+from pydrm.core.protocol_history import Since
 from pydrm.core.state.records.assignments import Assignment, Condition
 from pydrm.core.state.records.definitions import Definition
+from pydrm.core.state.records.failures import Scope
 from pydrm.core.state.records.resource import Resource
+
+_UPGRADE_CHECK_S = 5.0
 
 
 class HealthMonitor:
@@ -27,9 +34,9 @@ class HealthMonitor:
         self, node: LocalNode, handles: HandleTable, reporter: Reporter, third_party_of: Callable[[Definition], str]
     ) -> None:
         self._node = node
+        self._handles = handles
         self._reporter = reporter
         self._stability = Stability(node.cluster, node.clock)
-        self._streaks = Streaks(node.cluster, node.clock, self.changed)
         self._slow_calls = SlowCalls(node.fence, handles.find_valid, node.clock)
         self._self_check = SelfCheck(
             node.name,
@@ -47,6 +54,7 @@ class HealthMonitor:
         tasks.create_task(self._stability.run(), name="pydrm stability")
         tasks.create_task(self._self_check.run(), name="pydrm self-check")
         tasks.create_task(self._slow_calls.run(), name="pydrm slow callbacks")
+        tasks.create_task(self._report_after_upgrade(), name="pydrm verdicts")
 
     def joined(self) -> None:
         self._self_check.wake()
@@ -60,7 +68,6 @@ class HealthMonitor:
         # However quickly the connection is replaced, the history must get the server's close code.
         failure = handle.hold._state.last_failure if handle.hold is not None else None
         keep = handle.condition is Condition.OPENING and failure is not None and failure.close_code is not None
-        self._streaks.record(handle)
         self._reporter.report(
             HandleReport(
                 *handle.key,
@@ -68,44 +75,70 @@ class HealthMonitor:
                 *self._status_of(handle),
                 next_try_ms=handle.stall_ms or handle.next_try_ms,
                 proven=handle.proven,
-                streak=self._streaks.of(handle),
+                streak=self._streak_of(handle),
             ),
             keep=keep,
         )
         if handle.condition is Condition.OPEN and not handle.proven:
             self._stability.opened(handle)
 
+    def assignment_changed(self, handle: Handle) -> None:
+        """Report *handle* again if necessary. With overlap, its failures only count once it is the holder."""
+        if handle.stage is HandleStage.LIVE and handle.hold is not None:
+            is_failing = handle.hold._state.work.is_failing or handle.key[0] in self._node.cluster.state.failing
+            if handle.stall or is_failing:
+                self.changed(handle)
+
     def gave_up(self, handle: Handle) -> None:
         """Ask the cluster to try the resource on another node."""
         self._self_check.gave_up(handle)
         # The second line is for the history. No released version recognizes it.
         errors = f"\n{handle.errors or handle.detail}" if self._node.cluster.state.history.is_kept else ""
-        streak = self._streaks.of(handle)
+        streak = self._streak_of(handle)
         self._reporter.give_up(Failure(*handle.key, handle.token, handle.detail + errors, handle.failing_s, streak))
 
-    def gone(self, handle: Handle) -> None:
-        self._streaks.forget(handle)
+    def gone(self) -> None:
         self._self_check.wake()
 
     def failure_limit(self, assignment: Assignment, resource: Resource) -> int:
         """Return the number of consecutive failures after which this node gives up this assignment, or 0 for never."""
         limit = self._configured_limit(resource)
         # This node gave the resource up once, and so has every other node since: one more failure is enough.
-        is_retry = (
-            self._node.name,
-            self._node.incarnation,
-        ) in assignment.failed or resource.id == self._self_check.trial
+        here = (self._node.name, self._node.incarnation)
+        is_retry = here in assignment.failed or resource.id == self._self_check.trial
         return min(limit, 1) if is_retry else limit
 
     def _configured_limit(self, resource: Resource) -> int:
         number = resource.get("give_up_after", self._node.settings.give_up_after)
         return number if isinstance(number, int) else self._node.settings.give_up_after
 
+    def _streak_of(self, handle: Handle) -> Streak | None:
+        """Return the verdict to report, if any."""
+        state = self._node.cluster.state
+        if handle.hold is None or not protocol_active(state.settings, Since.FAILURE_RECORDS):
+            return None
+        work = handle.hold._state.work
+        # With overlap, the previous holder still reports after this one has started.
+        work.inherit(state.failing.get(handle.key[0]), self._node.clock.now())
+        handle.watch_recovery()
+        return in_active_protocol(state, work.verdict) if work.is_own else None
+
+    async def _report_after_upgrade(self) -> None:
+        """Report the failing resources again once the protocol has all fields of a verdict."""
+        while not protocol_active(self._node.cluster.state.settings, Since.FAILURE_SCOPES):
+            await self._node.clock.sleep(_UPGRADE_CHECK_S)
+        for handle in self._handles.all():
+            self.assignment_changed(handle)
+
     def _status_of(self, handle: Handle) -> tuple[Condition, str]:
         """Return the condition and detail to report. It is retrying while the handler retries something."""
-        if not handle.stall or handle.condition not in (Condition.OPEN, Condition.OPENING):
+        detail = handle.stall_detail if handle.stall else ""
+        failure = handle.hold._state.last_failure if handle.hold is not None else None
+        if handle.works and failure is not None and handle.fails_in(Scope.HANDLER):
+            detail = shown(f"the handler keeps failing soon after it is ready: {failure.cause}")
+        if not detail or handle.condition not in (Condition.OPEN, Condition.OPENING):
             return handle.condition, handle.detail
         # With overlap, the previous holder only closes the resource once this one is reported as open.
         assignment = self._node.cluster.state.assignments.get(handle.key)
         is_next = assignment is not None and assignment.target is not None and assignment.target.token == handle.token
-        return handle.condition if is_next else Condition.RETRYING, handle.stall_detail
+        return handle.condition if is_next else Condition.RETRYING, detail

@@ -6,7 +6,7 @@ import msgspec
 
 from pydrm.core.commands.request import Command
 from pydrm.core.state.records.assignments import Condition
-from pydrm.core.state.records.failures import Fault
+from pydrm.core.state.records.failures import Fault, Scope
 
 
 class HandleRef(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
@@ -42,11 +42,14 @@ class Streak(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
         since_ms: Its first failure since it last worked, in milliseconds since the epoch; 0 if there is none.
         fault: Its last failure, or None if it only waits to retry that of an earlier holder.
         worked: Whether it has worked at some time, which ends the failures of earlier holders.
+        origin_since_ms, scope: As in `Failing`. Since protocol 6.
     """
 
     since_ms: int = 0
     fault: Fault | None = None
     worked: bool = False
+    origin_since_ms: int = 0
+    scope: Scope = Scope.ATTEMPT
 
 
 class HandleReport(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):

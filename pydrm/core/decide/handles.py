@@ -21,6 +21,7 @@ from pydrm.core.commands.resources import Place, SetCheckpoint
 from pydrm.core.decide.decision import Decision, current, rejected
 from pydrm.core.decide.draft import Draft
 from pydrm.core.decide.handoff import Trigger
+from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.changes import Cause, WatermarkRaised
 from pydrm.core.state.records.assignments import Assignment, AssignmentKey, Condition, Phase
@@ -97,7 +98,7 @@ def record_streak(state: State, draft: Draft, assignment: Assignment, streak: St
     Record since when the resource has been failing, from the *streak* of its holder. Since protocol 5.
 
         Rule 1.  The time of the first failure stays until a holder reports that the resource has worked. A new
-                 definition, a pause and a removal also end it.
+                 definition, an operator's pause and a removal also end it.
         Rule 2.  Only the holder of the current revision counts. While a target fails, the holder still works.
         Rule 3.  A failure that began before protocol 5 is dated from the history.
     """
@@ -110,10 +111,17 @@ def record_streak(state: State, draft: Draft, assignment: Assignment, streak: St
     if is_paused or assignment.phase is Phase.REMOVING or holder.revision != record.revision:
         return
     old = draft.failing(resource)
-    new = failing_after(resource, old, streak)
+    new = failing_after(resource, old, in_active_protocol(state, streak))
     if old is None and new is not None and not streak.worked:
         new = replace(new, since_ms=min(new.since_ms, state.history.failing_since_ms(resource) or new.since_ms))
     draft.set_failing(resource, new)
+
+
+def in_active_protocol(state: State, streak: Streak) -> Streak:
+    """Return *streak* without the fields that the active protocol lacks."""
+    if protocol_active(state.settings, Since.FAILURE_SCOPES):
+        return streak
+    return Streak(streak.since_ms, streak.fault, streak.worked)
 
 
 def failing_after(resource: str, old: Failing | None, streak: Streak) -> Failing | None:
@@ -123,7 +131,10 @@ def failing_after(resource: str, old: Failing | None, streak: Streak) -> Failing
         return old
     fault = streak.fault or (old.fault if old is not None else Fault())
     fault = replace(fault, cause=fault.cause[:CAUSE_CHARACTERS_MAX])
-    return Failing(resource, old.since_ms if old is not None else streak.since_ms, fault)
+    since_ms = old.since_ms if old is not None else streak.since_ms
+    if not streak.origin_since_ms:
+        return Failing(resource, since_ms, fault)
+    return Failing(resource, since_ms, fault, streak.origin_since_ms, streak.scope)
 
 
 def decide_place(state: State, command: Place) -> Decision:

@@ -130,7 +130,8 @@ def _add_one(
         if node.incarnation == holder.incarnation and accepts(node):
             target = Holder(holder.node, holder.incarnation, draft.number(), revision)
     draft.forget_failures(key, Cause.UPDATED)
-    draft.set_failing(definition.id, None)
+    if not record.is_self_paused:
+        draft.set_failing(definition.id, None)
     draft.apply_trigger(key, Trigger.UPDATED, Cause.UPDATED, target=target)
     return "updated"
 

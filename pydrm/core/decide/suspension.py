@@ -18,11 +18,11 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from pydrm.core.commands.handles import GiveUp
+from pydrm.core.commands.handles import GiveUp, Streak
 from pydrm.core.commands.resources import EndQuarantine, PauseResources, ResumeResources
 from pydrm.core.decide.decision import Decision, current, rejected
 from pydrm.core.decide.draft import Draft
-from pydrm.core.decide.handles import record_streak
+from pydrm.core.decide.handles import failing_after, record_streak
 from pydrm.core.decide.handoff import Trigger
 from pydrm.core.decide.placement.candidates import Candidates
 from pydrm.core.decide.placement.rebalance_delay import impaired
@@ -50,7 +50,10 @@ def decide_pause(state: State, command: PauseResources) -> Decision:
         elif record.suspension is None or record.suspension.cause is not SuspensionCause.PAUSED:
             paused += 1
             _suspend(draft, name, SuspensionCause.PAUSED, command.reason, duration_ms)
-            draft.set_failing(name, None)
+            if duration_ms != SELF_PAUSED or not draft.protocol_active(Since.SELF_PAUSE_IS_FAILING):
+                draft.set_failing(name, None)
+            elif isinstance(command.streak, Streak):
+                draft.set_failing(name, failing_after(name, draft.failing(name), command.streak))
     return Decision(Done(updated=paused, missing=tuple(missing)), tuple(draft.changes))
 
 
@@ -65,6 +68,8 @@ def decide_resume(state: State, command: ResumeResources) -> Decision:
         elif record.suspension is not None:
             resumed += 1
             draft.forget_failures((name, 0), Cause.RESUMED)
+            if record.is_self_paused:
+                draft.set_failing(name, None)
             _end_suspension(draft, name)
         elif protocol_active(state.settings, Since.RESUME_FAILED) and _has_failed(state.assignments[name, 0]):
             resumed += 1

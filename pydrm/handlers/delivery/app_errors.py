@@ -16,6 +16,7 @@ import attrs
 from pydrm.agent.handles.failure import FailedAttempt, Origin
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.redaction import without_secrets
+from pydrm.core.state.records.failures import Scope
 from pydrm.errors import HandlerError, Temporary
 
 
@@ -33,7 +34,8 @@ def for_handle(hold: Hold, error: HandlerError) -> HandlerError:
     copy = (attempt.raised or Temporary)(without_secrets(hold, attempt.cause))
     if isinstance(copy, Temporary):
         copy.delay = attempt.delay_s
-    return attrs.evolve(attempt, cause=str(copy), reached=True, arose=attempt.arose or Origin.APP).attach(copy)
+    arose = attempt.arose or Origin.APP
+    return attrs.evolve(attempt, cause=str(copy), reached=True, arose=arose, scope=Scope.SESSION).attach(copy)
 
 
 def leaves(error: BaseException) -> Iterator[BaseException]:

@@ -22,7 +22,18 @@ from pydrm.agent.handles.message import Message
 from pydrm.agent.handles.redaction import loggable, without_secrets
 from pydrm.agent.handles.run import is_failure
 from pydrm.agent.handles.running_call import NotCalled, lost_sends
-from pydrm.errors import ClusterRefused, ConfigurationError, Elsewhere, Fenced, Reconnect, Unavailable
+from pydrm.agent.handles.work_record import CALLBACK_SCOPES
+from pydrm.core.state.records.failures import Scope
+from pydrm.errors import (
+    ClusterRefused,
+    ConfigurationError,
+    Elsewhere,
+    Fenced,
+    Permanent,
+    Reconnect,
+    Temporary,
+    Unavailable,
+)
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.log_fields import log_fields
 from pydrm.handlers.delivery.retries import Retried, Retries
@@ -130,6 +141,7 @@ async def call(
     if callback is None:
         drop_if_fenced(hold, counts)
         hold._state.meter.record(counts.now())
+        hold._record_work(CALLBACK_SCOPES)
         return None
     if isinstance(callback, Retried):
         reconnects = Reconnect in let_through
@@ -138,10 +150,15 @@ async def call(
         await _until_cancelled()
     begun = _begin(hold, counts, is_new=not continues)
     try:
-        return await callback(message)
+        result = await callback(message)
+        if hold._state.work.failures is not None:
+            _record_done(hold, continues)
+        return result
     except NotCalled:
         raise _late(hold, counts) from None
-    except let_through:
+    except let_through as error:
+        if isinstance(error, Temporary):
+            attrs.evolve(FailedAttempt.in_callback(error), scope=Scope.CALLBACK).attach(error)
         raise
     except BaseException as error:
         if not is_failure(hold, "a callback", error):
@@ -149,7 +166,12 @@ async def call(
         counts.callback_failures += 1
         hold._state.meter.errors += 1
         _log_failure(hold, logger, error, consequence or f"{describe(message)} is not redelivered ({_HINT})")
-        raise CallbackFailed(FailedAttempt.in_callback(error)) from None
+        attempt = FailedAttempt.in_callback(error)
+        if attempt.raised is Permanent:
+            _record_done(hold, continues)
+        else:
+            hold._record_failure(attrs.evolve(attempt, scope=Scope.MESSAGE))
+        raise CallbackFailed(attempt) from None
     finally:
         _end(hold, counts, begun)
 
@@ -173,7 +195,10 @@ async def _call_until_done(
             begun = _begin(hold, counts, is_new=not continues and retries is None)
             lost_sends.set(lost := list[tuple[int, Exception]]())
             try:
-                return await callback.function(message)
+                result = await callback.function(message)
+                if hold._state.work.failures is not None:
+                    _record_done(hold, continues)
+                return result
             except NotCalled:
                 raise _late(hold, counts) from None
             except BaseException as error:
@@ -185,6 +210,7 @@ async def _call_until_done(
                 if decision.step is Step.SKIP:
                     counts.callback_failures += 1
                     _log_failure(hold, logger, error, f"{describe(message)} is skipped, because the error is permanent")
+                    _record_done(hold, continues)
                     return None
                 if reconnects and any(token == hold.token and _is_caused(error, by) for token, by in lost):
                     # No retry could succeed, because the connection is only replaced after this call.
@@ -192,7 +218,7 @@ async def _call_until_done(
                     _log_failure(hold, logger, error, f"its connection is lost, so {describe(message)} and {_DROPPED}")
                     raise Reconnect("a callback cannot send on a lost connection") from None
                 retries = retries or Retries(callback, hold, describe(message), logger)
-                delay_s = retries.failed(error, attempt, decision)
+                delay_s = retries.failed(error, attrs.evolve(attempt, scope=Scope.CALLBACK), decision)
             finally:
                 _end(hold, counts, begun)
             await hold._state.early.wait(callback.clock.sleep(delay_s))
@@ -225,6 +251,12 @@ def _end(hold: Hold, counts: Counts, begun: float) -> None:
     counts.callback_seconds.record(counts.now() - begun)
     hold._state.running_call.end()
     hold.call_ends()
+
+
+def _record_done(hold: Hold, continues: bool) -> None:
+    """Record that a callback has handled or skipped a message. If several get it, the caller does that after all."""
+    if not continues:
+        hold._record_work(CALLBACK_SCOPES)
 
 
 async def _until_cancelled() -> None:

@@ -23,6 +23,7 @@ from typing import Any, ClassVar, Generic, NoReturn, Protocol, TypeVar
 from pydrm.agent.handles.failure import FailedAttempt, Origin
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.message import Message
+from pydrm.core.state.records.failures import Scope
 from pydrm.core.state.records.resource import Json
 from pydrm.errors import HandlerError, InvalidResource, Reconnect
 from pydrm.handlers.delivery.app_errors import for_handle, is_from_pydrm
@@ -37,6 +38,8 @@ from pydrm.system.log import event
 INTEGER_MIN, INTEGER_MAX = -(2**63), 2**64 - 1
 
 AGE_SPREAD = 0.1
+
+_UNDECODABLE = FailedAttempt("", brief="the messages could not be decoded", scope=Scope.MESSAGE)
 
 Receiving = Callable[["IdleTimer | None"], Coroutine[Any, Any, NoReturn]]
 
@@ -85,6 +88,7 @@ class Deliverer(ABC, Generic[T, M]):
         except (ValueError, RecursionError) as error:
             message = None
             self._counts.undecodable_messages += 1
+            self._hold._record_failure(_UNDECODABLE)
             self._warn("a message that cannot be decoded is dropped: %s", error)
         if message is not None:
             try:
@@ -152,6 +156,8 @@ class Receiver(Deliverer[T, M]):
         self.state: dict[str, Any] | None = None
         self._options = options
         self._idle: IdleTimer | None = None
+        if hold.resource.get("idle_timeout") is not None:
+            hold._state.work.idle_timeout_s = options.idle_timeout_s or 0.0
 
     def receive(self, max_age_s: float | None = None) -> Coroutine[Any, Any, NoReturn]:
         """
@@ -180,8 +186,20 @@ class Receiver(Deliverer[T, M]):
 
     def lost(self) -> FailedAttempt:
         """Describe the connection that `force_close` has aborted. The cause is not redacted."""
-        arose, brief = (Origin.APP, "") if self.is_broken_by_app else (None, "the connection was lost")
-        return FailedAttempt(f"connection lost: {self.broken}", reached=True, arose=arose, brief=brief)
+        cause = f"connection lost: {self.broken}"
+        if self.is_broken_by_app:
+            return FailedAttempt(cause, reached=True, arose=Origin.APP, scope=Scope.SESSION)
+        if self._idle is None or not self._idle.has_expired:
+            return FailedAttempt(cause, reached=True, brief="the connection was lost")
+        # Only an explicit idle_timeout says that the server is never quiet for that long.
+        scope = Scope.SILENCE if self._hold._state.work.idle_timeout_s else None
+        return FailedAttempt(
+            cause, reached=True, arose=Origin.THIRD_PARTY, brief="the server sent nothing", scope=scope
+        )
+
+    def replaced(self) -> HandlerError:
+        """Return the error to raise for a connection that was `given_up`."""
+        return self.raised or FailedAttempt("", scope=None).attach(Reconnect(self._hold.redact(self.given_up or "")))
 
     @abstractmethod
     def _next(self) -> Awaitable[T]:
@@ -343,7 +361,7 @@ class IdleTimer:
         self._timeout_s = timeout_s
         self._force_close = force_close
         self._last_contact_at = self._loop.time()
-        self._busy = False
+        self._busy = self.has_expired = False
         self._timer = self._loop.call_later(timeout_s, self._check)
 
     def busy(self) -> None:
@@ -361,6 +379,7 @@ class IdleTimer:
     def _check(self) -> None:
         left_s = self._timeout_s if self._busy else self._last_contact_at + self._timeout_s - self._loop.time()
         if left_s <= 0:
+            self.has_expired = True
             self._force_close(f"no message for {self._timeout_s:g} s")
         else:
             self._timer = self._loop.call_later(left_s, self._check)

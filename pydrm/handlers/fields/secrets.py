@@ -72,7 +72,7 @@ class Secrets:
         try:
             secrets = await cls.read(map(hold.resource.get, names))
         except SecretMissing as missing:
-            raise Temporary(f"{missing} on node {hold.node!r}") from None
+            raise Temporary(f"{missing} on node {hold.node!r}", origin="app") from None
         if secrets.values:
             hold.redact_with(names, secrets.redact)
         return secrets

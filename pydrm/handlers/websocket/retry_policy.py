@@ -15,6 +15,7 @@ from websockets.exceptions import ConnectionClosed, InvalidStatus
 from websockets.frames import Close, CloseCode
 
 from pydrm.agent.handles.failure import FailedAttempt
+from pydrm.core.state.records.failures import Scope
 from pydrm.handlers.http.rejection import failed_response, rejection
 from pydrm.handlers.http.response import HttpResponse
 from pydrm.handlers.net.connect import ProxyRefused
@@ -28,6 +29,8 @@ _RATE_LIMITED = re.compile(
 # Servers close with these codes when they no longer accept the credentials: policy violation, unauthorized, and the
 # range for private use.
 _UNAUTHORIZED_CODES = frozenset({CloseCode.POLICY_VIOLATION, 3000, *range(4000, 5000)})
+# Such a code with one of these reasons is no evidence of a rejection.
+_ROUTINE = re.compile(r"idle|inactiv|\bp[io]ng\b|heartbeat|keep.?alive|reconnect|restart", re.IGNORECASE)
 
 # A connection that is closed sooner was rejected: with a reason that says "expired", and with only such a code.
 EXPIRED_AFTER_S = 0.5
@@ -39,7 +42,8 @@ def failed_attempt(error: Exception, open_timeout_s: float, clock: Clock) -> Fai
     match error:
         case ConnectionClosed(rcvd=Close(code=code, reason=reason)):
             retry_after_s = 0.0 if code == CloseCode.TRY_AGAIN_LATER or _RATE_LIMITED.search(reason) else None
-            return FailedAttempt(f"connection lost: {error}", None, int(code), reason, retry_after_s, reached=True)
+            cause, scope = f"connection lost: {error}", _scope_of(error, code, reason)
+            return FailedAttempt(cause, None, int(code), reason, retry_after_s, reached=True, scope=scope)
         case ConnectionClosed():
             return FailedAttempt(f"connection lost: {error}", reached=True, brief="the connection was lost")
         case InvalidStatus(response=response):
@@ -72,3 +76,12 @@ def is_expiry(error: Exception, open_s: float, *, refreshes: bool) -> bool:
     if "expired" in error.rcvd.reason.lower():
         return open_s >= EXPIRED_AFTER_S
     return refreshes and is_unauthorized(error) and open_s >= UNAUTHORIZED_AFTER_S
+
+
+def _scope_of(error: Exception, code: int, reason: str) -> Scope | None:
+    """Return what the close frame of *error* says about the session."""
+    if _RATE_LIMITED.search(reason):
+        return Scope.ATTEMPT
+    if is_unauthorized(error) or "expired" in reason.lower():
+        return None if _ROUTINE.search(reason) and "expired" not in reason.lower() else Scope.SESSION
+    return None if code in (CloseCode.NORMAL_CLOSURE, CloseCode.GOING_AWAY, CloseCode.NO_STATUS_RCVD) else Scope.ATTEMPT

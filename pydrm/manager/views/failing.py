@@ -1,8 +1,9 @@
 """
 Which resources are failing, since when and through whose fault. Thread-safe.
 
-A resource that failed before protocol 5 has no `Failing` record. It counts as failing while it is retrying, failed,
-stuck or quarantined. Its time then comes from the history, and its origin is unknown.
+A resource without a `Failing` record is still failing while it is failed, stuck or quarantined, and before protocol 6
+while it is retrying. Its time then comes from the history, and its origin is unknown. A webhook that has paused itself
+is failing only in its own row, so that it keeps no alert on.
 """
 
 from __future__ import annotations
@@ -11,6 +12,9 @@ from collections import Counter
 from heapq import nsmallest
 from operator import attrgetter
 
+from pydrm.core.decide.protocol import protocol_active
+from pydrm.core.protocol_history import Since
+from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.failures import Failing, Fault, Origin
 from pydrm.core.state.state import State
 from pydrm.results import FailingRow, FailingSummary
@@ -24,7 +28,7 @@ _ORIGIN = attrgetter("fault.origin")
 def failing_of(state: State, resource: str) -> Failing | None:
     """Return the failure of *resource*, or None if it isn't failing. `since_ms` is 0 if the time is unknown."""
     failing = state.failing.get(resource)
-    if failing is None and (resource in state.index.failing or resource in state.quarantined):
+    if failing is None and _fails_without_record(state, resource):
         return Failing(resource, state.history.failing_since_ms(resource), Fault())
     return failing
 
@@ -55,15 +59,30 @@ def longest_failures_s(state: State, now_s: float) -> dict[str, float]:
 
 def _failures(state: State) -> tuple[list[Failing], set[str]]:
     """Return the failures whose time is known, and the ids of the other failing resources."""
-    dated = list(state.failing.values())
+    dated = [one for one in list(state.failing.values()) if not _is_self_paused(state, one.resource)]
     undated = state.index.failing.copy()
     undated.update(state.quarantined)
     undated.difference_update(state.failing)
+    undated = {resource for resource in undated if _fails_without_record(state, resource)}
     for resource in sorted(state.history.resources_among(undated)):
         if since_ms := state.history.failing_since_ms(resource):
             dated.append(Failing(resource, since_ms, Fault()))
             undated.remove(resource)
     return dated, undated
+
+
+def _fails_without_record(state: State, resource: str) -> bool:
+    if resource not in state.index.failing:
+        return resource in state.quarantined or _is_self_paused(state, resource)
+    assignment = state.assignments.get((resource, 0))
+    holder = assignment.holder if assignment is not None else None
+    is_retrying = holder is None or holder.condition is Condition.RETRYING
+    return not (is_retrying and protocol_active(state.settings, Since.FAILURE_SCOPES))
+
+
+def _is_self_paused(state: State, resource: str) -> bool:
+    record = state.records.get(resource)
+    return record is not None and record.is_self_paused
 
 
 def _row(failing: Failing) -> FailingRow:

@@ -20,7 +20,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from math import floor
-from typing import cast
+from typing import Any, cast
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.system.clock import Clock, Random
@@ -47,12 +47,13 @@ def held_by(host: Host, third_party: SimThirdParty, random: Random, clock: Clock
         try:
             # A hold needs only `shutdown` and `fileno` of a socket, and the connection has both.
             hold.guard(cast(socket.socket, connection))
+            kept: Any = getattr(hold, "_state", hold)  # before 0.5.0, on the hold itself
             # A node may run a version that has no probes.
-            if hasattr(hold, "probe"):
-                hold._state.probe = partial(third_party.probe, host)
+            if hasattr(kept, "probe"):
+                kept.probe = partial(third_party.probe, host)
             await connection.connect()
-            if hasattr(hold, "probe"):
-                hold._state.probe = None
+            if hasattr(kept, "probe"):
+                kept.probe = None
             await asyncio.sleep(random.random() * (1.0 if mood() == "slow" else 0.01))
             if mood() == "raises" and random.random() < 0.3:
                 raise RuntimeError("simulated handler failure")

@@ -11,6 +11,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterable
 from functools import partial
+from typing import Any
 
 import attrs
 
@@ -155,7 +156,8 @@ class SimPoster:
             try:
                 await self.outside.leave(self.host, post.timeout_s)
             except ConnectionError as error:
-                hold._state.probe = partial(self.outside.leave, self.host)
+                kept: Any = getattr(hold, "_state", hold)  # before 0.5.0, on the hold itself
+                kept.probe = partial(self.outside.leave, self.host)
                 raise RequestFailed(str(error), sent=False) from None
         if receiver.refuses:
             raise RequestFailed("the receiver refused the connection", sent=False)

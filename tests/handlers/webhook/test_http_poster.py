@@ -23,7 +23,7 @@ from tests.handlers.webhook.receiver import Received, Receiver
 from tests.waiting import PATIENCE_S, until
 
 LOOPBACK = (network_of("127.0.0.0/8"), network_of("::1"))
-HOLD: Any = SimpleNamespace(valid=True, token=7, guard=lambda sock, shared: None)
+HOLD: Any = SimpleNamespace(_state=SimpleNamespace(), valid=True, token=7, guard=lambda sock, shared: None)
 
 
 @contextlib.contextmanager
@@ -104,7 +104,9 @@ def test_unanswered_request_is_lost_and_unconnected_one_is_not_sent():
         with fails(sent=False):
             await poster.post(HOLD, post_to("http://127.0.0.1:1/"))
         with fails(sent=False):
-            await poster.post(SimpleNamespace(valid=False, token=7, guard=HOLD.guard), post_to(receiver.url))  # type: ignore[arg-type]
+            await poster.post(
+                SimpleNamespace(valid=False, _state=HOLD._state, token=7, guard=HOLD.guard), post_to(receiver.url)
+            )  # type: ignore[arg-type]
         assert len(receiver.received) == 1
 
     talk(scenario)

@@ -17,6 +17,18 @@ class Origin(enum.StrEnum):
     UNKNOWN = "unknown"
 
 
+class Scope(enum.StrEnum):
+    """What has failed, which determines the work that ends the failure. Since protocol 6."""
+
+    STARTUP = "startup"  # on_assigned failed, a hook hangs, or the handler isn't ready
+    ATTEMPT = "attempt"  # a connection or a request
+    SESSION = "session"  # a connection was opened, and then rejected
+    SILENCE = "silence"  # a connection ended without a message
+    HANDLER = "handler"  # a custom handler raised after it was ready
+    CALLBACK = "callback"  # a message is being retried
+    MESSAGE = "message"  # a message was dropped, because its callback failed or it could not be decoded
+
+
 class Fault(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """
     A failure, as the resource's customer may see it.
@@ -39,11 +51,16 @@ class Failing(msgspec.Struct, frozen=True, gc=False, array_like=True):
     Attributes:
         since_ms: The time of the first failure, in milliseconds since the epoch.
         fault: The last failure.
+        origin_since_ms, scope: Since when the origin of *fault* has applied, and its scope. Until protocol 6 they keep
+            their defaults, which older nodes skip in a snapshot.
     """
 
     resource: str
     since_ms: int
     fault: Fault
+    origin_since_ms: int = 0
+    scope: Scope = Scope.ATTEMPT
 
     def parts(self) -> tuple[object, ...]:
-        return (self.resource, self.since_ms, self.fault.origin.value, self.fault.cause, self.fault.while_open)
+        parts = (self.resource, self.since_ms, self.fault.origin.value, self.fault.cause, self.fault.while_open)
+        return (*parts, self.origin_since_ms, self.scope.value) if self.origin_since_ms else parts

@@ -1,0 +1,149 @@
+"""
+`WorkRecord`: decides whether a resource is failing, from the work that it got done and the attempts that failed.
+
+It is pure, and only the status depends on it. A failure has a `Scope`, because success in one says nothing about
+another: a connection may open although every login or every callback fails. See decision 0044.
+
+    scope      failing after   until
+    STARTUP    1 failure       the resource is open
+    ATTEMPT    1 failure       a connection has more than a greeting, ends normally, or lasts `STABLE_S`
+    SESSION    3 in a row      a connection has more than a greeting, ends in another way, or lasts `SHORT_SESSION_S`
+    SILENCE    3 in a row      a connection has a message, ends in another way, or outlasts its idle timeout
+    HANDLER    2 in a row      the handler notes a message, ends in another way, or runs for `SHORT_SESSION_S`
+    CALLBACK   1 failure       a callback succeeds, or a new connection lasts `SHORT_SESSION_S`
+    MESSAGE    3 in a row      a callback succeeds, or `MESSAGE_FAILURE_S` pass without a failure
+
+A poll, a delivery or a fetch that succeeds ends them all. Time proves nothing about those.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+from msgspec.structs import replace
+
+from pydrm.core.commands.handles import Streak
+from pydrm.core.state.records.failures import Failing, Fault, Scope
+
+# A connection that has been open for this long was not dropped at once.
+STABLE_S = 5.0
+# Servers end a session that hasn't logged in within this time, and send it at most this many messages.
+SHORT_SESSION_S = 45.0
+GREETING_MESSAGES_MAX = 3
+MESSAGE_FAILURE_S = 900.0
+# A hook that runs, or a handler that isn't ready, for this long has failed.
+HANG_S = 120.0
+
+SESSION_SCOPES = (Scope.SESSION, Scope.SILENCE, Scope.HANDLER)
+CALLBACK_SCOPES = (Scope.CALLBACK, Scope.MESSAGE)
+
+_THRESHOLDS = {Scope.SESSION: 3, Scope.SILENCE: 3, Scope.HANDLER: 2, Scope.MESSAGE: 3}
+_NOT_FAILING = Streak()
+_RECOVERED = Streak(worked=True)
+
+
+class _Failures(msgspec.Struct, gc=False):
+    """The consecutive failures in one scope. *last_at* is on the node's clock."""
+
+    since_ms: int
+    origin_since_ms: int
+    fault: Fault
+    last_at: float
+    count: int
+    is_failing: bool
+
+
+# Each hold has one, so exclude it from garbage collection.
+class WorkRecord(msgspec.Struct, gc=False):
+    """
+    Arguments named *now* are on the node's clock, and *now_ms* is in milliseconds since the epoch.
+
+    Attributes:
+        failures: By scope, the latest last. None while there are none, so work need not be reported then.
+        verdict: The result.
+        is_own: Whether this hold has changed the verdict, which must then be reported.
+        idle_timeout_s: The `idle_timeout` that the definition sets, or 0.
+    """
+
+    failures: dict[Scope, _Failures] | None = None
+    verdict: Streak = _NOT_FAILING
+    is_own: bool = False
+    idle_timeout_s: float = 0.0
+
+    @property
+    def is_failing(self) -> bool:
+        return self.verdict.since_ms != 0
+
+    def fails_in(self, scope: Scope) -> bool:
+        return self.failures is not None and scope in self.failures and self.failures[scope].is_failing
+
+    def inherit(self, recorded: Failing | None, now: float) -> None:
+        """Continue from what earlier holders have *recorded*, unless this one knows better."""
+        if self.is_own or (recorded is None and not self.is_failing):
+            return
+        if recorded is None:
+            self.failures, self.verdict = None, _NOT_FAILING
+            return
+        since_ms, fault, origin_since_ms = recorded.since_ms, recorded.fault, recorded.origin_since_ms
+        # Protocol 5 has no scopes.
+        scope = Scope.CALLBACK if fault.while_open and not origin_since_ms else recorded.scope
+        verdict = Streak(since_ms, fault, False, origin_since_ms or since_ms, scope)
+        if verdict != self.verdict:
+            count = _THRESHOLDS.get(scope, 1)
+            self.failures = {scope: _Failures(since_ms, verdict.origin_since_ms, fault, now, count, True)}
+            self.verdict = verdict
+
+    def failed(self, scope: Scope, fault: Fault, now: float, now_ms: int) -> None:
+        """Record a failed attempt."""
+        failures = self.failures = self.failures or {}
+        latest = failures[scope] = failures.pop(scope, _Failures(now_ms, now_ms, fault, now, 0, False))
+        if latest.fault.origin is not fault.origin:
+            latest.origin_since_ms = now_ms
+        latest.fault, latest.last_at, latest.count = fault, now, latest.count + 1
+        latest.is_failing = latest.count >= _THRESHOLDS.get(scope, 1)
+        self._judge(now_ms)
+
+    def worked(self, scopes: Iterable[Scope], now_ms: int) -> None:
+        """Record work, which ends the failures in *scopes*."""
+        if self.failures is not None:
+            for scope in scopes:
+                self.failures.pop(scope, None)
+            self.failures = self.failures or None
+            self._judge(now_ms)
+
+    def proven_by(self, open_s: float, messages: int) -> list[Scope]:
+        """Return the scopes in which a connection has worked if it has lasted *open_s* and received *messages*."""
+        has_data, is_long = messages > GREETING_MESSAGES_MAX, open_s >= SHORT_SESSION_S
+        proofs = {
+            Scope.ATTEMPT: has_data or open_s >= STABLE_S,
+            Scope.SESSION: has_data or is_long,
+            # Comments keep an event stream from timing out, but are no messages.
+            Scope.SILENCE: messages > 0 or (is_long and open_s >= 2 * self.idle_timeout_s),
+            Scope.HANDLER: messages > 0 or is_long,
+            Scope.CALLBACK: is_long,
+        }
+        return [scope for scope, is_proven in proofs.items() if is_proven]
+
+    def expire(self, now: float, now_ms: int) -> None:
+        """Stop failing because of messages if none has failed for a long time. One more failure resumes it."""
+        messages = self.failures.get(Scope.MESSAGE) if self.failures is not None else None
+        if messages is not None and now - messages.last_at >= MESSAGE_FAILURE_S:
+            messages.is_failing = False
+            self._judge(now_ms)
+
+    def _judge(self, now_ms: int) -> None:
+        before = self.verdict
+        failing = [(scope, one) for scope, one in (self.failures or {}).items() if one.is_failing]
+        if failing:
+            scope, latest = failing[-1]
+            if before.fault is None:
+                since_ms, origin_since_ms = latest.since_ms, latest.origin_since_ms
+            else:
+                since_ms = before.since_ms
+                origin_since_ms = before.origin_since_ms if before.fault.origin is latest.fault.origin else now_ms
+            fault = replace(latest.fault, while_open=scope not in (Scope.STARTUP, Scope.ATTEMPT))
+            self.verdict = Streak(since_ms, fault, before.worked, origin_since_ms, scope)
+        elif self.is_failing:
+            self.verdict = _RECOVERED
+        self.is_own |= self.verdict != before
