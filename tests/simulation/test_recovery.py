@@ -36,8 +36,14 @@ def recover_on(cluster: SimulatedCluster, name: str, *, longest_lease_s: float =
     # Positions that only the lost majority knew of are lost with it.
     for id in cluster.acknowledged:
         cluster.third_party.may_begin_anew(id)
-    disk = cluster.nodes[name].host.disk
-    return recover(Path("/data"), disk, lambda: f"{random.getrandbits(64):016x}", longest_lease_s=longest_lease_s)
+    host = cluster.nodes[name].host
+    return recover(
+        Path("/data"),
+        host.disk,
+        lambda: f"{random.getrandbits(64):016x}",
+        wall_s=host.clock.wall(),
+        longest_lease_s=longest_lease_s,
+    )
 
 
 def opened(cluster: SimulatedCluster) -> list[float]:

@@ -10,10 +10,11 @@ import attrs
 
 from pydrm.cli.client import client_of
 from pydrm.cli.commands.init import print_new_cluster
+from pydrm.cli.commands.wal import content_as_json, content_lines, read_or_fail
 from pydrm.cli.exits import Exit, Failed
 from pydrm.cli.options import add_client_options, seconds
 from pydrm.engine.disk.local_disk import LocalDisk
-from pydrm.engine.disk.recovery import Recovered, recover
+from pydrm.engine.disk.recovery import Recovered, recover, rejection_reason
 from pydrm.engine.runtime.host import SystemHost
 from pydrm.errors import ClusterRefused, ConfigurationError, DiskFailed
 from pydrm.text.escaping import one_line
@@ -37,7 +38,7 @@ def configure_recover(parser: argparse.ArgumentParser) -> None:
         "directory", metavar="DATA_DIR", nargs="?", help="data directory of the surviving voter with the longest log"
     )
     parser.add_argument(
-        "--force-new-cluster", action="store_true", help="confirm the recovery; otherwise only a warning is printed"
+        "--force-new-cluster", action="store_true", help="confirm the recovery; otherwise it is a dry run"
     )
     parser.add_argument(
         "--longest-lease",
@@ -54,12 +55,18 @@ def run_recover(arguments: argparse.Namespace) -> Exit:
     if arguments.directory is None:
         return _recover_running(arguments)
     if not arguments.force_new_cluster:
+        _dry_run(arguments)
         raise Failed(_WARNING.format(directory=arguments.directory), exit=Exit.USAGE)
     if Path(arguments.directory).exists() and not Path(arguments.directory).is_dir():
         raise Failed(f"{arguments.directory} is not a directory", exit=Exit.INVALID)
+    host = SystemHost()
     try:
         done = recover(
-            Path(arguments.directory), LocalDisk(), SystemHost().new_id, longest_lease_s=arguments.longest_lease
+            Path(arguments.directory),
+            LocalDisk(),
+            host.new_id,
+            wall_s=host.clock.wall(),
+            longest_lease_s=arguments.longest_lease,
         )
     except ConfigurationError as error:
         # Strip the "data_dir: " prefix; this command has no such setting.
@@ -72,6 +79,13 @@ def run_recover(arguments: argparse.Namespace) -> Exit:
     for line in [*_summary(done), "", *_next_steps(done)]:
         print(line)
     return Exit.OK
+
+
+def _dry_run(arguments: argparse.Namespace) -> None:
+    stored = read_or_fail(arguments.directory)
+    if reason := rejection_reason(stored):
+        raise Failed(reason, exit=Exit.INVALID)
+    print(json.dumps(content_as_json(stored)) if arguments.json else "\n".join(content_lines(stored)), flush=True)
 
 
 def _recover_running(arguments: argparse.Namespace) -> Exit:

@@ -1,16 +1,19 @@
-"""`pydrm wal`: inspect or verify the write-ahead log in a data directory. Read-only; takes no lock."""
+"""`pydrm wal`: inspect the write-ahead log, or verify a whole data directory. Read-only; takes no lock."""
 
 from __future__ import annotations
 
 import argparse
 import json
+import time
 from collections import Counter
 from collections.abc import Callable
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, TypeVar
 
 import attrs
 
+from pydrm.cli.activity import duration
 from pydrm.cli.exits import Exit, Failed
 from pydrm.cli.listing import repeated
 from pydrm.cli.options import add_watch
@@ -19,8 +22,10 @@ from pydrm.core.codec import CodecError, decode_entry, encode_request
 from pydrm.engine.disk.disk import Disk
 from pydrm.engine.disk.journal_records import Added, BaseSet, CommitRecorded, TermSet, TruncateFrom, decode_records
 from pydrm.engine.disk.local_disk import LocalDisk
-from pydrm.engine.disk.replay import Replay, SegmentRead, read_journal
+from pydrm.engine.disk.recovery import rejection_reason
+from pydrm.engine.disk.replay import Replay, SegmentRead
 from pydrm.engine.disk.segment_format import JournalDamaged, decode_header, find_batches, is_segment
+from pydrm.engine.disk.stored_state import StoredState, read_stored_state
 from pydrm.errors import ConfigurationError
 from pydrm.text.plural import counted
 
@@ -39,13 +44,44 @@ def configure_wal(parser: argparse.ArgumentParser) -> None:
     inspect.add_argument("--entries", action="store_true", help="list the entries, with the commands in each")
     inspect.add_argument("--json", action="store_true", help="print JSON")
     add_watch(inspect)
-    verify = actions.add_parser("verify", help="verify the log as a node does at startup")
+    verify = actions.add_parser("verify", help="check a data directory or a backup, as `pydrm recover` reads it")
     verify.add_argument("directory", metavar="DATA_DIR")
     verify.add_argument("--json", action="store_true", help="print JSON")
 
 
 def run_wal(arguments: argparse.Namespace) -> Exit:
     return repeated(arguments, lambda: _inspect(arguments)) if arguments.action == "inspect" else _verify(arguments)
+
+
+def read_or_fail(directory: str) -> StoredState:
+    """Read a data directory that may be in use. Raises Failed."""
+    try:
+        return _read(directory, lambda path: read_stored_state(path, LocalDisk()))
+    except ConfigurationError as error:
+        raise Failed(_text_of(error), exit=Exit.INVALID) from error
+
+
+def content_lines(stored: StoredState) -> list[str]:
+    """Describe what a recovery from *stored* would keep."""
+    written = "unknown"
+    if stored.written_at is not None:
+        age = duration(max(time.time() - stored.written_at, 0))
+        written = f"{age} ago, at {datetime.fromtimestamp(stored.written_at, UTC):%Y-%m-%d %H:%M:%S} UTC"
+    return [
+        *(f"ignored     {damage}" for damage in stored.passed_over),
+        f"content     {counted(len(stored.state.records), 'resource')}, from node {stored.identity.node}",
+        f"last entry  {written}",
+    ]
+
+
+def content_as_json(stored: StoredState) -> dict[str, Any]:
+    return {
+        "node": stored.identity.node,
+        "resources": len(stored.state.records),
+        "written_at": stored.written_at,
+        "passed_over": stored.passed_over,
+        "recoverable": not rejection_reason(stored),
+    }
 
 
 def _inspect(arguments: argparse.Namespace) -> Exit:
@@ -65,17 +101,14 @@ def _inspect(arguments: argparse.Namespace) -> Exit:
 
 
 def _verify(arguments: argparse.Namespace) -> Exit:
-    """Verify the log as a node does at startup, ignoring snapshots, and print a summary."""
-    try:
-        replay, read = _read(arguments.directory, lambda directory: read_journal(directory, LocalDisk()))
-    except ConfigurationError as error:
-        raise Failed(_text_of(error), exit=Exit.INVALID) from error
-    if not read:
-        raise Failed(f"no write-ahead log found in {arguments.directory}", exit=Exit.INVALID)
+    stored = read_or_fail(arguments.directory)
     if arguments.json:
-        print(json.dumps(_summary_as_json(replay, read)))
-    else:
-        print(f"ok: {'; '.join(_summary(replay, read))}")
+        print(json.dumps(_summary_as_json(stored.replay, stored.segments) | content_as_json(stored)))
+        return Exit.OK
+    print(f"ok: {'; '.join(_summary(stored.replay, stored.segments))}", *content_lines(stored), sep="\n")
+    # Not an error, because the directories of non-voting nodes and identical replicas can be verified too.
+    if reason := rejection_reason(stored):
+        print(f"`pydrm recover` would reject this directory: {reason}")
     return Exit.OK
 
 
@@ -84,7 +117,7 @@ def _read(directory: str, read: Callable[[Path], T]) -> T:
         try:
             return read(Path(directory))
         except FileNotFoundError as error:
-            # A running node may have just deleted a segment, so retry. The directory may also be missing.
+            # A running node may have just deleted a file, so retry. The directory may also be missing.
             gone = error
         except OSError as error:
             raise Failed(f"{directory} cannot be read: {error.strerror}", exit=Exit.INVALID) from error

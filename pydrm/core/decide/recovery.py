@@ -6,7 +6,8 @@ is not continued. Its state becomes the state of a new cluster, under these rule
 
     Rule 1.  The new cluster has a new id, so nodes of the old one are rejected. It has one voter.
     Rule 2.  Its counters start far above the old ones, so no fencing token or incarnation from the lost part of the log
-             is reused.
+             is reused. A token counter that was started from the clock also rises to the clock: another cluster may
+             have been formed or recovered since this state was written.
     Rule 3.  No resource is assigned or moved until the longest possible lease has expired (`longest_lease_s`), because
              the lost entries may have assigned it to a node that this state does not show. Known holders keep their
              resources until their leases end, as usual.
@@ -28,9 +29,12 @@ from pydrm.core.state.state import State
 SKIPPED_NUMBERS = 2**32
 _SKIPPED_BEYOND_CLOCK = 2**24
 
+# A counter below this value was not started from the clock: that would have been in January 1970.
+CLOCK_TOKEN_MIN = 10**12
+
 
 def decide_begin_recovery(
-    state: State, *, node: str, replica_id: str, cluster_id: str, longest_lease_ms: int = 0
+    state: State, *, node: str, replica_id: str, cluster_id: str, wall_us: int = 0, longest_lease_ms: int = 0
 ) -> Decision:
     """
     Create a new cluster from the state of this replica.
@@ -38,6 +42,7 @@ def decide_begin_recovery(
     This is not a logged command, because no other node is involved.
 
     Args:
+        wall_us: The current Unix time, in microseconds.
         longest_lease_ms: The longest lease that the lost entries may have granted; 0 to use the value in this state.
     """
     settings = state.settings
@@ -56,7 +61,7 @@ def decide_begin_recovery(
     )
     begun = RecoveryBegun(
         recovering,
-        state.next_number + SKIPPED_NUMBERS,
+        max(state.next_number + SKIPPED_NUMBERS, wall_us if state.next_number >= CLOCK_TOKEN_MIN else 0),
         state.next_incarnation + SKIPPED_NUMBERS,
         lost_lease_ms=longest_lease_ms,
     )

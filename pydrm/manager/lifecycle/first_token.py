@@ -13,6 +13,7 @@ from pydrm.agent.leader.upgrade import UpgradeWait
 from pydrm.config.config import Config
 from pydrm.core.command_table import COMMANDS, supports
 from pydrm.core.commands.settings import StartTokens
+from pydrm.core.decide.recovery import CLOCK_TOKEN_MIN
 from pydrm.core.decide.settings import FIRST_TOKEN_MAX
 from pydrm.core.state.responses import Done
 from pydrm.core.state.state import State
@@ -27,9 +28,6 @@ _POLL_S = 0.02
 
 # Microseconds stay below 2**53 until the year 2255, and pass faster than a cluster uses up numbers.
 _TOKENS_PER_S = 1_000_000
-
-# A counter below this value was not started from the clock: that would have been in January 1970.
-_CLOCK_TOKEN_MIN = 10**12
 
 
 class FirstToken:
@@ -78,7 +76,7 @@ class FirstToken:
         return not self._upgrade_wait.is_over or any(node.protocol < needed for node in dict(state.nodes).values())
 
     def _log_if_ignored(self, next_number: int) -> None:
-        if next_number < (_CLOCK_TOKEN_MIN if self._setting == "clock" else self._setting):
+        if next_number < (CLOCK_TOKEN_MIN if self._setting == "clock" else self._setting):
             logger.log(
                 # An existing cluster may keep the setting for the day when it has to be created again.
                 logging.INFO if next_number > 1 else logging.WARNING,

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import json
+import time
 from pathlib import Path
 
 import pytest
 
 from pydrm.cli.exits import Exit
 from pydrm.cli.main import main
+from pydrm.core.commands.nodes import Renew, Resign
+from pydrm.core.commands.settings import Form
 from pydrm.engine.disk.local_disk import LocalDisk
-from tests.engine.voter_data import LOST_ID, lay_out
+from tests.engine.voter_data import LOG, LOST_ID, TTL_MS, VOTERS, lay_out
 
 
 @pytest.fixture
@@ -31,7 +34,7 @@ def test_dry_run_without_the_flag(directory: Path, capsys: pytest.CaptureFixture
 
     assert content(directory) == before
     shown = capsys.readouterr()
-    assert shown.out == ""
+    assert shown.out.splitlines() == ["content     3 resources, from node a", "last entry  unknown"]
     assert shown.err.splitlines()[0] == (
         f"pydrm recover: this creates a new cluster from the data in {directory}, and cannot be undone."
     )
@@ -96,3 +99,51 @@ def test_the_result_is_printed_as_json(directory: Path, capsys: pytest.CaptureFi
 
     done = json.loads(capsys.readouterr().out)
     assert (done["node"], done["former_id"], done["lost_voters"]) == ("a", LOST_ID, ["b", "c"])
+
+
+CHECKS = (["wal", "verify"], ["recover"])
+
+
+@pytest.mark.parametrize("pattern", ["snapshot-*", "journal-*", "identity.json"])
+@pytest.mark.parametrize("is_missing", [False, True])
+def test_checks_reject_what_the_recovery_rejects(
+    directory: Path, pattern: str, is_missing: bool, capsys: pytest.CaptureFixture[str]
+) -> None:
+    main(["recover", "--force-new-cluster", str(directory)])  # the log now continues from a snapshot
+    [file] = directory.glob(pattern)
+    file.unlink() if is_missing else file.write_bytes(file.read_bytes()[:20])
+    before = content(directory)
+
+    assert [main([*check, str(directory)]) for check in CHECKS] == [Exit.INVALID] * 2
+
+    assert content(directory) == before
+    assert "nodes replace" not in capsys.readouterr().err
+    assert main(["recover", "--force-new-cluster", str(directory)]) == Exit.INVALID
+
+
+@pytest.mark.parametrize("check", CHECKS, ids=" ".join)
+@pytest.mark.parametrize("end", [(), (Resign("a", 1),)], ids=["killed", "stopped"])
+def test_checks_print_the_resources_and_the_age_of_the_last_entry(
+    tmp_path: Path, check: list[str], end: tuple[Resign, ...], capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The files themselves are new, as those of a copy may be."""
+    then = int(time.time()) - 5 * 3600
+    renewals = [Renew("a", 1, count, TTL_MS, wall_ms=at * 1000) for count, at in [(1, then - 3600), (2, then)]]
+    lay_out(tmp_path, LocalDisk(), *LOG, *renewals, *end)
+
+    main([*check, str(tmp_path)])
+    assert "3 resources, from node a\nlast entry  5 h ago, at " in capsys.readouterr().out
+
+    main([*check, str(tmp_path), "--json"])
+    shown = json.loads(capsys.readouterr().out)
+    assert (shown["resources"], shown["written_at"], shown["recoverable"]) == (3, then, True)
+
+
+def test_directory_without_a_vote_is_intact_but_not_recoverable(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    lay_out(tmp_path, LocalDisk(), Form(LOST_ID, VOTERS[1:], TTL_MS), committed=2)
+
+    assert [main([*check, str(tmp_path)]) for check in CHECKS] == [Exit.OK, Exit.INVALID]
+
+    assert all("a has no vote" in output for output in capsys.readouterr())

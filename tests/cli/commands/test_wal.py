@@ -12,6 +12,7 @@ from pydrm.core.commands.nodes import Drain, Renew
 from pydrm.core.commands.request import Request
 from pydrm.engine.disk.journal import Journal, open_journal
 from pydrm.engine.disk.local_disk import LocalDisk
+from tests.engine.voter_data import lay_out, opened_as_a
 
 NO_OP = b"\x01"
 
@@ -48,6 +49,18 @@ def directory(tmp_path: Path) -> Path:
     journal.setRaftCommitIndex(2)
     sync(journal)
     journal.close()
+    return tmp_path
+
+
+@pytest.fixture
+def voter(tmp_path: Path) -> Path:
+    """A complete data directory with two segments."""
+    lay_out(tmp_path, SmallSegments())
+    directory = opened_as_a(tmp_path, SmallSegments())
+    directory.open_journal(None)
+    directory.journal.setCurrentTerm(4, None)
+    sync(directory.journal)
+    directory.close()
     return tmp_path
 
 
@@ -140,7 +153,6 @@ def test_entries_replaced_by_a_snapshot_are_shown_as_truncated(
 
     assert main(["wal", "inspect", str(tmp_path), "--entries", "--json"]) == Exit.OK
     shown = json.loads(capsys.readouterr().out)
-    assert main(["wal", "verify", str(tmp_path)]) == Exit.OK
 
     assert [(seen["index"], seen["state"]) for seen in shown["entries"]] == [
         (1, "committed"),
@@ -149,33 +161,36 @@ def test_entries_replaced_by_a_snapshot_are_shown_as_truncated(
         (51, ""),
     ]
     assert shown["segments"][0]["commit_index"] == 50
-    assert "; continues from a snapshot of entry 50 or later; entries 51 to 51; term 2, " in capsys.readouterr().out
 
 
-def test_verify_prints_one_line_for_a_good_journal(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    size = first(directory).stat().st_size + second(directory).stat().st_size
+def test_verify_summarizes_a_good_directory(voter: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    size = first(voter).stat().st_size + second(voter).stat().st_size
 
-    assert main(["wal", "verify", str(directory)]) == Exit.OK
+    assert main(["wal", "verify", str(voter)]) == Exit.OK
 
-    assert capsys.readouterr().out == f"ok: 2 segments, 2 batches, {size} bytes; entries 1 to 3; term 4, no vote\n"
+    assert capsys.readouterr().out.splitlines() == [
+        f"ok: 2 segments, 2 batches, {size} bytes; entries 1 to 6; term 4, no vote",
+        "content     3 resources, from node a",
+        "last entry  unknown",
+    ]
 
 
-def test_a_directory_in_use_can_be_read_and_is_not_changed(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_directory_in_use_can_be_read_and_is_not_changed(voter: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """An unfinished batch at the end is no damage: the running node is writing it."""
-    lock = LocalDisk().lock(directory)
-    with second(directory).open("ab") as file:
+    lock = LocalDisk().lock(voter)
+    with second(voter).open("ab") as file:
         file.write(b"BTCH")
-    (directory / "journal-00000000000000000003.new").write_bytes(b"half")
-    before = {path.name: path.read_bytes() for path in directory.iterdir()}
+    (voter / "journal-00000000000000000003.new").write_bytes(b"half")
+    before = {path.name: path.read_bytes() for path in voter.iterdir()}
 
-    codes = [main(["wal", action, str(directory)]) for action in ("inspect", "verify")]
+    codes = [main(["wal", action, str(voter)]) for action in ("inspect", "verify")]
 
     out = capsys.readouterr().out
     lock.release()
     assert codes == [Exit.OK, Exit.OK]
     assert "\n4 bytes of an unfinished batch at the end of journal-00000000000000000002\n" in out
-    assert out.endswith("; 4 bytes of an unfinished batch at the end\n")
-    assert {path.name: path.read_bytes() for path in directory.iterdir()} == before
+    assert "; 4 bytes of an unfinished batch at the end\n" in out
+    assert {path.name: path.read_bytes() for path in voter.iterdir()} == before
 
 
 @pytest.mark.parametrize("action", ["inspect", "verify"])
@@ -221,23 +236,26 @@ def test_a_directory_without_a_journal_is_an_error(
 
 
 def test_reading_starts_again_if_a_segment_is_removed_meanwhile(
-    directory: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    voter: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The running node has made a snapshot."""
+    main(["recover", "--force-new-cluster", str(voter)])
     read = LocalDisk.read
 
     def read_late(disk: LocalDisk, file: Path) -> bytes | None:
-        file.unlink() if file == first(directory) else None
+        file.unlink() if file == first(voter) else None
         return read(disk, file)
 
     monkeypatch.setattr(LocalDisk, "read", read_late)
 
-    assert main(["wal", "verify", str(directory)]) == Exit.OK
-    assert "ok: 1 segment, 1 batch," in capsys.readouterr().out
+    assert main(["wal", "verify", str(voter)]) == Exit.OK
+    out = capsys.readouterr().out
+    assert "ok: 1 segment, " in out
+    assert "; continues from a snapshot of entry 7 or later; no entries; " in out
 
 
-def test_verify_prints_json(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["wal", "verify", str(directory), "--json"]) == Exit.OK
+def test_verify_prints_json(voter: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["wal", "verify", str(voter), "--json"]) == Exit.OK
 
     summary = json.loads(capsys.readouterr().out)
     assert (summary["ok"], summary["segments"], summary["term"]) == (True, 2, 4)

@@ -21,10 +21,11 @@ from tests.core.build import VOTERS, Cluster, add, cluster, join, numbered, reje
 from tests.core.random_log import RandomLog
 
 AGAIN = "orders-again"
+NOW_US = 1_800_000_000 * 10**6
 
 
 def begin(state: State, *, node: str = "a", replica_id: str = "replica-a") -> Done | Rejected:
-    decision = decide_begin_recovery(state, node=node, replica_id=replica_id, cluster_id=AGAIN)
+    decision = decide_begin_recovery(state, node=node, replica_id=replica_id, cluster_id=AGAIN, wall_us=NOW_US)
     for change in decision.changes:
         evolve(state, change)
     return decision.response
@@ -39,6 +40,24 @@ def recovered(*names: str, resources: int = 4) -> Cluster:
 
 
 # --- beginning -------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        pytest.param(NOW_US - 86_400 * 10**6, NOW_US, id="a day behind"),
+        pytest.param(NOW_US - 10**6, NOW_US - 10**6 + SKIPPED_NUMBERS, id="a second behind"),
+        pytest.param(2 * NOW_US, 2 * NOW_US + SKIPPED_NUMBERS, id="ahead"),
+        pytest.param(500, 500 + SKIPPED_NUMBERS, id="not from the clock"),
+    ],
+)
+def test_counter_from_the_clock_rises_to_at_least_the_clock(before: int, after: int):
+    state = cluster("a").state
+    state.next_number = before
+
+    begin(state)
+
+    assert state.next_number == after
 
 
 def test_recovery_creates_a_new_single_voter_cluster():

@@ -104,7 +104,7 @@ def voter(*commands: Command, committed: int = 5, disk: MemoryDisk | None = None
 
 
 def recovered(disk: MemoryDisk) -> Recovered:
-    return recover(DATA, disk, numbered())
+    return recover(DATA, disk, numbered(), wall_s=0)
 
 
 def identity(disk: MemoryDisk) -> Identity:

@@ -93,4 +93,4 @@ def test_offline_recovery_is_rejected(tmp_path: Path):
     use(tmp_path, claim(tmp_path, "first"))
 
     with pytest.raises(ConfigurationError, match="belongs to an identical replica"):
-        recover(tmp_path, LOCAL, secrets.token_hex)
+        recover(tmp_path, LOCAL, secrets.token_hex, wall_s=0)
