@@ -34,6 +34,14 @@ groups:
           summary: "the cluster cannot survive the failure of another voter"
           page: docs/monitoring.md#pydrmnoredundancy
 
+      - alert: PydrmCertificate
+        expr: max by (job, instance) (pydrm_tls_expiry_timestamp_seconds{state!="ok"})
+        for: 2m
+        labels: {severity: ticket}
+        annotations:
+          summary: "the TLS files of {{ $labels.instance }} expire soon or are unusable"
+          page: docs/monitoring.md#pydrmcertificate
+
       - alert: PydrmUnheld
         expr: max by (job) (pydrm_cluster_unheld_seconds) > 30
         labels: {severity: page}

@@ -104,6 +104,25 @@ tests:
               summary: the cluster cannot survive the failure of another voter
               page: docs/monitoring.md#pydrmnoredundancy
 
+  - name: PydrmCertificate
+    interval: 1m
+    input_series:
+      - series: 'pydrm_tls_expiry_timestamp_seconds{job="pydrm", instance="a", state="ok"}'
+        values: 3600x40
+      - series: 'pydrm_tls_expiry_timestamp_seconds{job="pydrm", instance="b", state="expiring"}'
+        values: _x10 86400x9 stale
+      - series: 'pydrm_tls_expiry_timestamp_seconds{job="pydrm", instance="b", state="unusable"}'
+        values: _x20 0x20
+    alert_rule_test:
+      - {eval_time: 11m, alertname: PydrmCertificate}
+      - eval_time: 21m
+        alertname: PydrmCertificate
+        exp_alerts:
+          - exp_labels: {job: pydrm, instance: b, severity: ticket}
+            exp_annotations:
+              summary: the TLS files of b expire soon or are unusable
+              page: docs/monitoring.md#pydrmcertificate
+
   - name: PydrmUnheld
     interval: 1m
     input_series:

@@ -43,26 +43,29 @@ class Authority:
     def make(cls, cluster: str, *, days: float) -> Authority:
         """Create a CA for *cluster* that expires in *days* days."""
         key = ec.generate_private_key(ec.SECP256R1())
-        name = _name(cluster, "pydrm CA")
+        key_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
+        # During a rotation, the name shows which CA has signed a certificate.
+        name = _name(cluster, f"pydrm CA {key_id.digest[:4].hex()}")
         now = datetime.now(UTC)
         builder = _builder(name, name, key, now - _BACKDATED, now + timedelta(days=days), f"pydrm://{cluster}")
         builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         builder = builder.add_extension(_usage(signs_certificates=True), critical=True)
-        builder = builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+        builder = builder.add_extension(key_id, critical=False)
         return cls(cluster, builder.sign(key, hashes.SHA256()), key)
 
     @classmethod
     def read(cls, pair: KeyPair) -> Authority:
         """
-        Load a CA created by `make`.
+        Load a CA created by `make`. Of several certificates, use the one that matches the key.
 
         Raises:
             ValueError: *pair* is not valid PEM, its key and certificate do not match, or it is not a pydrm CA.
             TypeError: The key is encrypted.
         """
-        certificate = x509.load_pem_x509_certificate(pair.certificate)
+        bundle = x509.load_pem_x509_certificates(pair.certificate)
         key = serialization.load_pem_private_key(pair.key, password=None)
-        if not isinstance(key, _Key) or key.public_key() != certificate.public_key():
+        certificate = next((one for one in bundle if one.public_key() == key.public_key()), None)
+        if not isinstance(key, _Key) or certificate is None:
             raise ValueError("the key does not match the certificate")
         clusters = [uri.removeprefix("pydrm://") for uri in _uris(certificate) if uri.startswith("pydrm://")]
         if len(clusters) != 1 or "/" in clusters[0]:

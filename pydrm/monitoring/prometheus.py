@@ -64,6 +64,12 @@ def _node(reading: Reading) -> Iterator[Metric]:
         "how",
         reading.bootstrapped_at,
     )
+    yield _gauges(
+        "pydrm_tls_expiry_timestamp_seconds",
+        "When this node's certificate or CA expires.",
+        "state",
+        reading.tls_expires,
+    )
     yield _histogram("pydrm_callback_seconds", "Duration of message callbacks.", reading.callbacks)
     yield _histogram("pydrm_lease_left_seconds", "Remaining lease time at each renewal.", reading.lease_left)
     yield _histogram("pydrm_loop_lag_seconds", "Lag of the app's event loop.", reading.loop_lag)

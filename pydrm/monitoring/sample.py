@@ -52,6 +52,7 @@ class Reading:
         reconnects, rejections: The numbers of reconnection attempts and of rate-limit responses, by third party.
         lost_messages: The number of messages that did not reach the app, by reason.
         bootstrapped_at: The Unix time at which this node "formed" or "recovered" its cluster, with `pod_selector`.
+        tls_expires: The Unix time at which the node's certificate or CA expires, keyed by the state of its TLS files.
         lease_left: The remaining lease time at each renewal.
         whole: The cluster-wide metrics; None while the node has neither quorum nor a lease.
     """
@@ -71,6 +72,7 @@ class Reading:
     lost_messages: Mapping[str, int]
     elections_won: int
     bootstrapped_at: Mapping[str, float]
+    tls_expires: Mapping[str, float]
     callbacks: Histogram
     lease_left: Histogram
     loop_lag: Histogram

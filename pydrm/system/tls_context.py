@@ -68,12 +68,12 @@ def client_identity(certificate: Mapping[str, Any]) -> tuple[str, str]:
 
 
 def stamp(path: Path) -> object:
-    """Return a value that changes when the file at *path* is replaced or modified."""
+    """Return a value that changes when the file at *path* is replaced or modified, or its permissions change."""
     try:
         found = path.stat()
     except OSError:
         return None
-    return (found.st_mtime_ns, found.st_size, found.st_ino)
+    return (found.st_mtime_ns, found.st_size, found.st_ino, found.st_mode, found.st_uid, found.st_gid)
 
 
 def load_pair(context: ssl.SSLContext, cert: Path, key: Path) -> None:

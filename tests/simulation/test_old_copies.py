@@ -122,7 +122,9 @@ def test_suggested_remedy_restores_the_vote():
     cluster.start("b")
     cluster.run(2.0)
 
-    assert "Stop b, empty its directory, start it, and run: pydrm nodes replace b" in problem(cluster, "b")
+    assert "stop b, empty its directory, start it, and run on one of them: pydrm nodes replace b" in problem(
+        cluster, "b"
+    )
     cluster.wipe("b")
     cluster.start("b")
     cluster.run(1.0)

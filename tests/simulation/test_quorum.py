@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from pydrm import ResourceManager
@@ -97,3 +99,21 @@ def test_the_digest_in_the_status_is_that_of_the_applied_index(monkeypatch: pyte
 
     assert len(digests) > 3
     assert {len(seen) for seen in digests.values()} == {1}
+
+
+@pytest.mark.parametrize(
+    ("wiped", "down", "advice"),
+    [("a", "", "nodes replace a"), ("ab", "", "recover"), ("a", "b", "recover"), ("", "ab", "recover")],
+)
+def test_replacing_a_voter_is_advised_only_with_quorum(wiped: str, down: str, advice: str):
+    cluster = holding(0)
+
+    for name in wiped:
+        cluster.wipe(name)
+        cluster.start(name)
+    for name in down:
+        cluster.kill(name)
+    cluster.run(5)
+
+    assert re.findall(r"pydrm (recover|nodes replace \w)", manager(cluster, "c").status()["problem"]) == [advice]
+    assert all("recover" not in manager(cluster, name).status()["problem"] for name in wiped)

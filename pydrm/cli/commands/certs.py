@@ -11,6 +11,7 @@ import json
 import os
 import re
 import shlex
+import sys
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -20,6 +21,7 @@ from pydrm.cli.exits import Exit, Failed
 from pydrm.cli.listing import repeated
 from pydrm.cli.options import add_watch
 from pydrm.system.tls_context import ANY_REPLICA
+from pydrm.text.doc_pages import see
 from pydrm.text.parsing import unquoted
 from pydrm.text.plural import counted
 
@@ -106,6 +108,7 @@ def _issue(arguments: argparse.Namespace) -> Exit:
         raise Failed(f"a {arguments.action} cannot be named {_CA}: that name is reserved for the CA", exit=Exit.USAGE)
     authority = _read_or_fail(lambda: _read_authority(directory), directory / "ca.pem")
     _check_overwrite(directory, name, arguments.force)
+    _check_authority(authority, directory)
     until = datetime.now(UTC) + timedelta(days=arguments.days)
     is_shared = arguments.action == "replicas"
     _write(directory, name, authority.sign(ANY_REPLICA if is_shared else name, until=until, of_client=of_client))
@@ -132,6 +135,20 @@ def _read_authority(directory: Path) -> Authority:
     from pydrm.cli.authority import Authority, KeyPair
 
     return Authority.read(KeyPair((directory / "ca.pem").read_bytes(), (directory / "ca.key").read_bytes()))
+
+
+def _check_authority(authority: Authority, directory: Path) -> None:
+    """Reject an expired CA, and warn about one that is being replaced."""
+    from pydrm.cli.authority import read_certificates
+
+    if authority.until <= datetime.now(UTC):
+        raise Failed(f"the CA expired on {_date(authority.until)}; rotate it, {see('security')}", exit=Exit.INVALID)
+    bundle = read_certificates(directory / "ca.pem")
+    if any(other.since > authority.certificate.not_valid_before_utc for other in bundle):
+        print(
+            f"warning: {directory / 'ca.pem'} has a newer CA, but {directory / 'ca.key'} signs for an older one",
+            file=sys.stderr,
+        )
 
 
 def _show(arguments: argparse.Namespace) -> Exit:

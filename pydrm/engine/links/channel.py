@@ -125,6 +125,12 @@ class Channel:
         """Return the bytes that must be sent now; b"" if there are none."""
         return self._outgoing.read()
 
+    def issuers(self) -> list[Certificate]:
+        """Return the CAs through which the peer's certificate was verified. Requires a completed handshake."""
+        # The public method exists only since Python 3.13, and returns DER, which the standard library cannot parse.
+        chain = self._tls._sslobj.get_verified_chain()  # type: ignore[attr-defined]
+        return [Certificate.of(issuer.get_info()) for issuer in chain[1:]]
+
     def _handshake(self) -> None:
         try:
             self._tls.do_handshake()
@@ -178,9 +184,9 @@ def moment(seconds: float) -> str:
 # --- error messages ---------------------------------------------------------------------------------------------------
 
 _NO_TLS = "it does not speak TLS; set tls_cert, tls_key and tls_ca there"
-_EXPIRED = "has expired; renew it with `pydrm certs node`"
-_UNKNOWN_CA = "is not signed by the CA in tls_ca; make one with the cluster's CA, `pydrm certs node`"
-_PURPOSE = "is not for TLS clients and servers; make one with `pydrm certs node`"
+_EXPIRED = "has expired; renew it with `pydrm certs`, or rotate the CA if that has expired"
+_UNKNOWN_CA = "is not signed by the CA in tls_ca; make one with the cluster's CA, `pydrm certs`"
+_PURPOSE = "is not for TLS clients and servers; make one with `pydrm certs`"
 
 # Defects that this node finds in the peer's certificate, by X509_V_ERR_* code (OpenSSL's x509_vfy.h).
 _FAULTS = {

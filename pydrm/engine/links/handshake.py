@@ -25,6 +25,9 @@ from pydrm.engine.links.frames import Hello
 WIRE_FORMAT = 1
 WIRE_FORMAT_OLDEST = 1
 
+# Introduces a remedy that needs quorum, and ends with a voter's name. A survivor without quorum omits it in its status.
+IF_QUORUM = ". If the other voters have quorum, "
+
 
 class Formation(msgspec.Struct, frozen=True):
     """The id and the members of a formed cluster."""
@@ -103,7 +106,8 @@ def _lost_state_reason(mine: Hello, theirs: Hello) -> str:
             return (
                 f"{hello.node}'s data directory is not the one that the cluster knows (replica {hello.replica_id}, "
                 f"known is {bound[hello.node]}); it may have forgotten votes, and so has any old copy. Start the node "
-                f"with the directory that it last used, or replace the voter: pydrm nodes replace {hello.node}"
+                f"with the directory that it last used{IF_QUORUM}you can instead run on one of them: "
+                f"pydrm nodes replace {hello.node}"
             )
     return ""
 

@@ -9,6 +9,8 @@ Loads and reloads this node's certificate, key and trusted CAs, and decides whic
              in-memory handshake. If they do not match, belong to another node, or would be rejected by peers, a warning
              is logged and the previous files stay in use.
     Rule 4.  A link survives a change of the files, but is closed when one of its certificates expires.
+    Rule 5.  `status` reports trouble before it stops the node: a certificate or CA that expires soon, and ignored
+             files, which a restart would have to use.
 
 All dates are compared with the host's wall clock, as OpenSSL does it.
 """
@@ -19,7 +21,9 @@ import ipaddress
 import ssl
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
+from typing import Literal
 
 import msgspec
 
@@ -35,7 +39,11 @@ _log = get_logger("pydrm.engine.tls")
 
 _DAY_S = 86_400.0
 _RENEW_BEFORE_S = 14 * _DAY_S
+# Short-lived certificates are often renewed when a third or a fifth of their lifetime is left. That must stay quiet.
+_RENEW_BEFORE_FRACTION = 0.15
 _PROOF_RETRY_S = 10.0
+# The certificate and its key are replaced one after the other.
+_REPLACING_S = 3.0
 
 
 _policy_log = get_logger("pydrm.engine.reach")
@@ -54,10 +62,25 @@ class Security(msgspec.Struct, frozen=True):
     Attributes:
         tls: None for a node that stays on loopback.
         insecure: Whether the node may use addresses other than loopback without TLS.
+        admin_tls: Whether the admin API uses the files too.
     """
 
     tls: TlsFiles | None = None
     insecure: bool = False
+    admin_tls: bool = False
+
+
+class TlsStatus(msgspec.Struct, frozen=True):
+    """
+    Attributes:
+        state: "unusable" if peers reject this node, or would after a restart.
+        expires: The Unix time at which the certificate in use or one of its CAs expires; 0 if it was never accepted.
+        problems: The causes and remedies, unless the state is "ok".
+    """
+
+    state: Literal["ok", "expiring", "unusable"]
+    expires: float
+    problems: tuple[str, ...]
 
 
 class _Credentials(msgspec.Struct, frozen=True):
@@ -65,16 +88,23 @@ class _Credentials(msgspec.Struct, frozen=True):
     Attributes:
         certificate: This node's certificate; None if peers would reject it.
         fault: The reason for that rejection.
+        issuer: Of the CAs that the certificate depends on, the one that expires first.
     """
 
     dialling: ssl.SSLContext
     accepting: ssl.SSLContext
     certificate: Certificate | None
     fault: str
+    issuer: Certificate | None = None
 
 
 class Tls:
-    """This node's TLS credentials. No file is read until `load` is called."""
+    """
+    This node's TLS credentials. No file is read until `load` is called.
+
+    Attributes:
+        status: As of the last `look`; None until the files are loaded.
+    """
 
     def __init__(self, files: TlsFiles, cluster: str, node: str, *, wall: Callable[[], float] = time.time) -> None:
         """*wall* returns the current Unix time."""
@@ -85,7 +115,9 @@ class Tls:
         self._wall = wall
         self._stamps: object = None
         self._credentials: _Credentials | None = None
-        self._proved_at = self._warned_at = float("-inf")
+        self._proved_at = self._warned_at = self._ignored_at = float("-inf")
+        self._ignored = ""  # why the current files are not in use
+        self.status: TlsStatus | None = None
 
     def load(self) -> None:
         """
@@ -97,16 +129,23 @@ class Tls:
         self._stamps = self._file_stamps()
         self._adopt(self._read())
 
+    def load_if_valid(self) -> None:
+        """Like `load`, but do nothing unless the files suit a node. The admin API alone accepts others too."""
+        self._stamps = self._file_stamps()
+        with suppress(ConfigurationError):
+            if not (read := self._read()).fault:
+                self._adopt(read)
+
     def look(self) -> None:
-        """Read the files again if they have changed, and warn if the certificate expires soon."""
+        """Read the files again if they have changed, and update `status`."""
         assert self._credentials is not None
         stamps = self._file_stamps()
         # A certificate that was not valid yet may be valid now.
-        again = self._credentials.fault and not 0 <= self._wall() - self._proved_at < _PROOF_RETRY_S
+        again = (self._credentials.fault or self._ignored) and not 0 <= self._wall() - self._proved_at < _PROOF_RETRY_S
         if stamps != self._stamps or again:
             self._stamps = stamps
             self._reload()
-        self._warn_about_expiry()
+        self._update_status()
 
     def channel(self, *, dials: bool) -> Channel:
         """Create a channel for a new connection, with the current credentials."""
@@ -146,10 +185,7 @@ class Tls:
             return ""
         if self._credentials.fault:
             return f"this node's certificate ({self._files.cert}) {self._credentials.fault}"
-        certificate = self._credentials.certificate
-        if certificate is not None and self.is_over(certificate.expires):
-            return self._expired(certificate)
-        return ""
+        return next((self._expiry_problem(one) for one in self._chain() if self.is_over(one.expires)), "")
 
     # --- files -------------------------------------------------------------------------------------------------------
 
@@ -158,19 +194,20 @@ class Tls:
 
     def _read(self) -> _Credentials:
         """Read and test the files. Raises ConfigurationError."""
-        files = self._files
+        files, self._proved_at = self._files, self._wall()
         dialling = context_of(ssl.PROTOCOL_TLS_CLIENT, cert=files.cert, key=files.key, ca=files.ca)
         accepting = context_of(ssl.PROTOCOL_TLS_SERVER, cert=files.cert, key=files.key, ca=files.ca)
-        self._proved_at = self._wall()
+        verifier = Channel(accepting, dials=False)
         try:
-            mine = proven(Channel(dialling, dials=True), Channel(accepting, dials=False))
+            mine = proven(Channel(dialling, dials=True), verifier)
         except TlsFailed as failure:
             return _Credentials(dialling, accepting, None, failure.fault or f"cannot be used: {failure}")
         if rejection_reason := self.rejection_reason(mine, self._node):
             raise ConfigurationError(
                 f"{files.cert}: {rejection_reason}. Make one with `{self._command}`", field="tls_cert"
             )
-        return _Credentials(dialling, accepting, mine, "")
+        issuer = min(verifier.issuers(), key=lambda one: one.expires, default=None)
+        return _Credentials(dialling, accepting, mine, "", issuer)
 
     def _reload(self) -> None:
         assert self._credentials is not None
@@ -182,11 +219,16 @@ class Tls:
         if read.fault and not self._credentials.fault:
             self._keep_previous(f"tls_cert: {self._files.cert} {read.fault}")
         elif read.fault and read.fault == self._credentials.fault:
-            self._credentials = read  # logged already
+            self._credentials, self._ignored = read, ""  # logged already
         else:
             self._adopt(read)
 
     def _keep_previous(self, reason: str) -> None:
+        if reason == self._ignored:
+            return
+        if not self._ignored:
+            self._ignored_at = self._wall()
+        self._ignored = reason
         _log.warning(
             "ignoring the new TLS files and keeping the previous ones: %s",
             reason,
@@ -194,7 +236,7 @@ class Tls:
         )
 
     def _adopt(self, credentials: _Credentials) -> None:
-        self._credentials = credentials
+        self._credentials, self._ignored = credentials, ""
         self._warned_at = float("-inf")
         if credentials.certificate is None:
             _log.error("peers will reject this node: %s", self.problem, extra=event("tls.refused", node=self._node))
@@ -206,38 +248,48 @@ class Tls:
                 until,
                 extra=event("tls.certificate", node=self._node),
             )
-            self._warn_about_expiry()
+        self._update_status()
 
-    def _warn_about_expiry(self) -> None:
-        certificate = self._credentials.certificate if self._credentials is not None else None
-        now = self._wall()
-        if certificate is None or now - self._warned_at < _DAY_S:
-            return
-        # Short-lived certificates that are renewed daily must not cause a daily warning.
-        notice_s = min(_RENEW_BEFORE_S, (certificate.expires - certificate.begins) / 3)
-        left_s = certificate.expires - now
-        if left_s < 0:
-            self._warned_at = now
-            _log.error(
-                "peers reject this node: %s",
-                self._expired(certificate),
-                extra=event("tls.refused", node=self._node),
-            )
-        elif left_s < notice_s:
-            self._warned_at = now
-            _log.warning(
-                "this node's certificate (%s) is valid until %s only; renew it with `%s --force`",
-                self._files.cert,
-                moment(certificate.expires),
-                self._command,
-                extra=event("tls.expires_soon", node=self._node),
-            )
+    # --- the status --------------------------------------------------------------------------------------------------
 
-    def _expired(self, certificate: Certificate) -> str:
-        return (
-            f"this node's certificate ({self._files.cert}) has expired on {moment(certificate.expires)}; "
-            f"renew it with `{self._command} --force`"
+    def _update_status(self) -> None:
+        chain, now, rejected = self._chain(), self._wall(), self.problem
+        expiring = [self._expiry_problem(one) for one in chain if _expires_soon(one, now)]
+        ignored = ""
+        if self._ignored and not 0 <= now - self._ignored_at < _REPLACING_S:
+            ignored = f"this node ignores its new TLS files, and would fail with them after a restart: {self._ignored}"
+        self.status = TlsStatus(
+            "unusable" if rejected or ignored else "expiring" if expiring else "ok",
+            min((one.expires for one in chain), default=0.0),
+            tuple(filter(None, [rejected or "; ".join(expiring), ignored])),
         )
+        if expiring and now - self._warned_at >= _DAY_S:
+            self._warned_at = now
+            if rejected:
+                _log.error("peers reject this node: %s", rejected, extra=event("tls.refused", node=self._node))
+            else:
+                _log.warning("%s", "; ".join(expiring), extra=event("tls.expires_soon", node=self._node))
+
+    def _chain(self) -> list[Certificate]:
+        """Return the CA and the certificate in use. Omits a certificate that a renewal could not extend."""
+        assert self._credentials is not None
+        issuer, mine = self._credentials.issuer, self._credentials.certificate
+        if issuer is None or mine is None:
+            return [mine] if mine is not None else []
+        return [issuer, mine] if mine.expires < issuer.expires else [issuer]
+
+    def _expiry_problem(self, certificate: Certificate) -> str:
+        assert self._credentials is not None
+        mine = f"this node's certificate ({self._files.cert})"
+        when = f"{'has expired' if self.is_over(certificate.expires) else 'expires'} on {moment(certificate.expires)}"
+        if certificate is self._credentials.issuer:
+            return f"the CA of {mine} {when}; rotate the CA, {see('security')}"
+        return f"{mine} {when}; renew it with `{self._command} --force`"
+
+
+def _expires_soon(certificate: Certificate, now: float) -> bool:
+    lifetime_s = certificate.expires - certificate.begins
+    return certificate.expires - now < min(_RENEW_BEFORE_S, lifetime_s * _RENEW_BEFORE_FRACTION)
 
 
 class TlsPolicy(msgspec.Struct, frozen=True):

@@ -37,6 +37,7 @@ from pydrm.core.state.state import State
 from pydrm.engine.disk.entries import REGULAR
 from pydrm.engine.disk.journal import Journal
 from pydrm.engine.links.frames import Append, Frame, Hello, ReplicaStatus, RequestVote, SnapshotOffer
+from pydrm.engine.links.handshake import IF_QUORUM
 from pydrm.engine.raft.guards import LogDiverged
 from pydrm.engine.raft.raft import Raft
 from pydrm.errors import DiskFailed
@@ -104,14 +105,14 @@ class StaleDisks:
         if self._me.voters_wanted:
             return f"{name} runs on an old copy of its data directory, and has to start afresh"
         remedy = (
-            f"Stop {name}, empty its directory, start it, and run: pydrm nodes replace {name}"
+            f"{IF_QUORUM}stop {name}, empty its directory, start it, and run on one of them: pydrm nodes replace {name}"
             if len(settings.voters) > 1
-            else f"Start {name} with the directory that it last used, or make a new cluster of the copy: "
+            else f". Start {name} with the directory that it last used, or make a new cluster of the copy: "
             "pydrm recover --force-new-cluster DATA_DIR"
         )
         return (
             f"{name} runs on an old copy of its data directory: its log ends at entry {theirs.log_end}, and {name} had "
-            f"entry {confirmed}. With its vote, acknowledged data could be lost. {remedy}"
+            f"entry {confirmed}. With its vote, acknowledged data could be lost{remedy}"
         )
 
     def _confirmed(self, voter: Voter, process: str) -> int:

@@ -53,6 +53,7 @@ def reading_of(config: Config, node: RunningNode | None, counts: Counts, *, now:
         lost_messages=lost,
         elections_won=status.elections_won if status is not None else 0,
         bootstrapped_at=status.bootstrapped_at if status is not None else {},
+        tls_expires={status.tls.state: status.tls.expires} if status is not None and status.tls else {},
         callbacks=counts.callback_seconds,
         lease_left=node.supervisor.lease_left if node is not None else Histogram(),
         loop_lag=node.supervisor.loop_lag if node is not None else Histogram(),

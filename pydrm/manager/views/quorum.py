@@ -10,6 +10,7 @@ from pydrm.core.decide.placement.isolation import VOTERS_WAIT_S, delays_failover
 from pydrm.core.state.records.nodes import NodeState, Role
 from pydrm.core.state.state import State
 from pydrm.engine import EngineStatus
+from pydrm.engine.links.handshake import IF_QUORUM
 
 
 @attrs.frozen
@@ -82,6 +83,19 @@ class Quorum:
             return ""
         others = "".join(f", and {name} is {why}" for name, why in sorted(self.unavailable.items()) if name != without)
         return f"quorum would be lost: {_needed(voters)} of {voters} voters must be running{others}"
+
+
+def lost_quorum(me: str, status: EngineStatus) -> str:
+    """Return the cause and the remedy if the node *me* reaches too few named voters for a quorum, or ""."""
+    missing = sorted({*status.voters} - {me, *status.linked})
+    is_short = bool(missing) and len(status.voters) - len(missing) < _needed(len(status.voters))
+    if status.has_majority or not status.formed or not is_short:
+        return ""
+    cause, _, remedy = status.problem.partition(IF_QUORUM)
+    if cause and (not remedy or remedy.endswith(f" {me}")):
+        return ""  # the fault may be this node's own, while the others have quorum
+    causes = "; ".join(filter(None, [f"{', '.join(missing)} cannot be reached", cause]))
+    return f"{causes}. If the quorum is lost permanently, stop all nodes and run `pydrm recover DATA_DIR` on a voter"
 
 
 def missing_votes(state: State) -> dict[str, str]:

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from pydrm.cli import authority
 from pydrm.cli.exits import Exit
 from pydrm.cli.main import main
 from pydrm.engine import TlsFiles
@@ -220,3 +221,29 @@ def test_json_names_the_files(directory: Path, capsys: pytest.CaptureFixture[str
 
     assert (authority["cluster"], Path(authority["cert"]).exists()) == ("orders", True)
     assert (node["node"], node["cluster"], node["tls_key"]) == ("a", "orders", str(directory / "a.key"))
+
+
+@pytest.mark.parametrize("signer", ["old", "new"])
+def test_bundle_signs_with_the_ca_of_the_key(
+    tmp_path: Path, signer: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+):
+    made(tmp_path / "new")
+    monkeypatch.setattr(authority, "_BACKDATED", timedelta(days=1))
+    made(tmp_path / "old")
+    files = {name: tmp_path / name / "ca.pem" for name in ("old", "new")}
+    names = {shown(capsys, file)["subject"]: name for name, file in files.items()}
+    files[signer].write_bytes(b"".join(file.read_bytes() for file in files.values()))
+
+    assert certs("node", "a", "--dir", tmp_path / signer) == Exit.OK
+
+    assert ("has a newer CA" in capsys.readouterr().err) is (signer == "old")
+    assert names[shown(capsys, tmp_path / signer / "a.pem")["issuer"]] == signer
+
+
+def test_expired_ca_issues_nothing(directory: Path, capsys: pytest.CaptureFixture[str]):
+    certs("init", "--dir", directory, "--cluster", "orders", "--days", 1e-12)
+
+    assert certs("node", "a", "--dir", directory) == Exit.INVALID
+
+    assert "the CA expired on" in capsys.readouterr().err
+    assert not (directory / "a.pem").exists()

@@ -92,8 +92,8 @@ def test_a_voter_of_another_replica_is_refused(of_b: Hello):
     """An empty directory under a voter's name may have forgotten votes."""
     reason = (
         "b's data directory is not the one that the cluster knows (replica new, known is replica-b); "
-        "it may have forgotten votes, and so has any old copy. Start the node with the directory that it last used, "
-        "or replace the voter: pydrm nodes replace b"
+        "it may have forgotten votes, and so has any old copy. Start the node with the directory that it last used. "
+        "If the other voters have quorum, you can instead run on one of them: pydrm nodes replace b"
     )
 
     assert rejection_reason(formed("a"), of_b, None) == reason

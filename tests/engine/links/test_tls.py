@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.serialization import (
 
 from pydrm.cli.authority import Authority
 from pydrm.engine.links.channel import Certificate, proven
-from pydrm.engine.links.tls import Tls
+from pydrm.engine.links.tls import Tls, TlsStatus
 from pydrm.errors import ConfigurationError
 from tests.certificates import CLUSTER, DAY, Certificates, root_and_between
 
@@ -289,7 +289,7 @@ def test_ca_is_rotated_in_three_steps(certificates: Certificates):
 def test_expiring_certificate_logs_a_daily_warning(certificates: Certificates, caplog: pytest.LogCaptureFixture):
     """From 14 days before, and with the command that renews it."""
     wall = Wall()
-    certificates.make("a", until=60 * DAY)
+    certificates.make("a", since=-300 * DAY, until=60 * DAY)
     tls = loaded(certificates, wall=wall)
     counts = []
     for day in range(40, 50):
@@ -303,16 +303,17 @@ def test_expiring_certificate_logs_a_daily_warning(certificates: Certificates, c
     assert tls.problem == ""
 
 
-def test_for_a_certificate_of_one_day_the_warning_comes_in_its_last_third(
+def test_for_a_certificate_of_one_day_the_warning_comes_in_its_last_hours(
     certificates: Certificates, caplog: pytest.LogCaptureFixture
 ):
     """Automatic renewal should have replaced it by then."""
     wall = Wall()
     certificates.make("a", since=timedelta(0), until=DAY)
     tls = loaded(certificates, wall=wall)
+    wall.moved_s = 20 * 3600.0
     tls.look()
     before = lines(caplog, logging.WARNING)
-    wall.moved_s = 17 * 3600.0
+    wall.moved_s = 21 * 3600.0
     tls.look()
 
     assert before == []
@@ -352,6 +353,80 @@ def test_not_yet_valid_certificate_is_used_once_valid(certificates: Certificates
 
     assert "is not valid yet" in before
     assert tls.problem == ""
+
+
+def status_after(tls: Tls, wall: Wall, seconds: float) -> TlsStatus:
+    tls.look()
+    wall.moved_s += seconds
+    tls.look()
+    return tls.status
+
+
+def test_status_follows_a_certificate_to_its_expiry(certificates: Certificates):
+    wall = Wall()
+    tls = loaded(certificates, wall=wall)
+
+    seen = [status_after(tls, wall, days * 86_400) for days in (16, 3, 2)]
+
+    assert [(one.state, len(one.problems)) for one in seen] == [("ok", 0), ("expiring", 1), ("unusable", 1)]
+    assert {one.expires for one in seen} == {shown(tls).expires}
+
+
+@pytest.mark.parametrize("is_intermediate", [False, True])
+def test_expiring_ca_needs_a_rotation_not_a_renewal(certificates: Certificates, is_intermediate: bool):
+    """An intermediate may be only in the certificate's file."""
+    wall = Wall()
+    root, between = root_and_between()
+    pair = certificates.make("a", by=between, until=365 * DAY)
+    certificates.files("a").cert.write_bytes(pair.certificate + between.pair.certificate * is_intermediate)
+    certificates.ca.write_bytes(root if is_intermediate else between.pair.certificate)
+
+    status = status_after(loaded(certificates, wall=wall), wall, 90 * 86_400)
+
+    assert (status.state, status.expires) == ("expiring", between.until.timestamp())
+    assert [("rotate the CA" in problem, "renew" in problem) for problem in status.problems] == [(True, False)]
+
+
+def test_expiry_of_an_unused_ca_is_no_problem(certificates: Certificates):
+    certificates.ca.write_bytes(Authority.make(CLUSTER, days=0.001).pair.certificate + certificates.ca.read_bytes())
+
+    assert loaded(certificates).status.state == "ok"
+
+
+@pytest.mark.parametrize("file", ["cert", "key", "ca"])
+def test_ignored_files_are_a_problem_until_they_are_fixed(
+    certificates: Certificates, caplog: pytest.LogCaptureFixture, file: str
+):
+    """Not at once, because a renewal replaces one file after the other."""
+    wall = Wall()
+    tls = loaded(certificates, wall=wall)
+    path: Path = getattr(certificates.files("a"), file)
+    good = path.read_bytes()
+
+    path.write_bytes(Authority.make(CLUSTER, days=5).pair.certificate)
+    tls.look()
+    seen = [tls.status, status_after(tls, wall, 60)]
+    path.write_bytes(good)
+    seen.append(status_after(tls, wall, 0))
+
+    assert [status.state for status in seen] == ["ok", "unusable", "ok"]
+    assert "would fail with them after a restart" in seen[1].problems[0]
+    assert len(lines(caplog, logging.WARNING)) == 1
+
+
+@pytest.mark.slow
+def test_renewal_that_arrives_before_it_is_valid_is_used_later(certificates: Certificates):
+    """The issuer's clock may be ahead."""
+    wall = Wall()
+    tls = loaded(certificates, wall=wall)
+    before = shown(tls)
+    certificates.make("a", since=timedelta(seconds=2))
+
+    tls.look()
+    time.sleep(2.1)  # OpenSSL's clock cannot be moved
+
+    assert status_after(tls, wall, 60).state == "ok"
+    assert shown(tls).serial != before.serial
 
 
 def test_link_closes_when_either_certificate_expires(certificates: Certificates):

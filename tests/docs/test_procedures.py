@@ -1,0 +1,124 @@
+"""Runs the manual's commands for backups, a restore and a CA rotation against real nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import subprocess
+import sys
+import time
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from pydrm import Hold, Resource, ResourceManager
+from pydrm.cli.authority import read_certificates
+from pydrm.testing.ports import Ports
+from tests.docs.pages import FENCE, ROOT
+from tests.engine.loops import on_a_loop
+from tests.waiting import until
+
+
+@pytest.fixture(autouse=True)
+def terminal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
+    monkeypatch.setenv("PYTHONPATH", str(ROOT))
+
+
+def steps(page: str, heading: str) -> list[str]:
+    section = (ROOT / "docs" / page).read_text().split(f"# {heading}\n")[1].split("\n##")[0]
+    return [code for _, code in FENCE.findall(section)]
+
+
+async def shell(script: str) -> str:
+    run = await asyncio.to_thread(subprocess.run, ["sh", "-ec", script], capture_output=True, text=True)
+    assert (run.returncode, run.stderr) == (0, ""), script
+    return run.stdout
+
+
+def node(name: str, tokens: list[int], **settings: Any) -> ResourceManager:
+    """Return a node that records the fencing token of each resource that it opens."""
+    drm = ResourceManager(cluster="orders", node=name, data_dir=f"var/{name}", on_unfenced="token", **settings)
+
+    @drm.handler
+    async def feed(hold: Hold) -> None:
+        tokens.append(hold.token)
+        hold.ready()
+        await asyncio.Event().wait()
+
+    return drm
+
+
+async def run_and_add(id: str, first_token: int | str) -> tuple[set[str], list[int]]:
+    """Run node c until all resources are open. Return their ids and tokens."""
+    tokens: list[int] = []
+    async with node("c", tokens, first_token=first_token) as drm:
+        await drm.add(Resource(id, kind="feed"))
+        await until(lambda: {row["state"] for row in drm.resources()} == {"open"})
+        return {row["id"] for row in drm.resources()}, tokens
+
+
+@on_a_loop
+async def test_second_nightly_backup_is_restored_with_higher_tokens():
+    """After the disk is lost, the node first restarts empty."""
+    back_up, restore = steps("voters.md", "Backups")
+    a_month_ago = int((time.time() - 30 * 86_400) * 10**6)
+    for id, content in [("monday", "1 resource,"), ("tuesday", "2 resources,")]:
+        await run_and_add(id, a_month_ago)
+        output = await shell(back_up + 'echo "$backup"')
+        assert content in output
+    shutil.rmtree("var/c")
+    _, meanwhile = await run_and_add("meanwhile", "clock")
+
+    await shell(f"backup={output.splitlines()[-1]}\n{restore}")
+
+    ids, tokens = await run_and_add("wednesday", "clock")
+    assert ids == {"monday", "tuesday", "wednesday"}
+    assert min(tokens) > max(meanwhile)
+
+
+@on_a_loop
+async def test_node_can_restart_after_each_step_of_a_ca_rotation():
+    await shell(steps("security.md", "Certificates")[0] + "pydrm certs node b; pydrm certs node c")
+    [old] = read_certificates(Path("certs/ca.pem"))
+    tokens: list[int] = []
+    with Ports() as ports:
+        peers = {name: f"127.0.0.1:{ports.reserve()}" for name in "abc"}
+
+        def voter(name: str) -> ResourceManager:
+            files = {"tls_cert": f"certs/{name}.pem", "tls_key": f"certs/{name}.key", "tls_ca": "certs/ca.pem"}
+            return node(
+                name,
+                tokens,
+                bind=peers[name],
+                peers=peers,
+                labels={"name": name},
+                lease_ttl=30,
+                drain_timeout=1,
+                **files,
+            )
+
+        nodes = {name: voter(name) for name in peers}
+        try:
+            await asyncio.gather(*(drm.start() for drm in nodes.values()))
+            await nodes["a"].add(Resource("r", kind="feed", requires={"name": "a"}))
+            for step in steps("security.md", "Rotate the CA"):
+                await shell(step)
+                await nodes["c"].stop()
+                nodes["c"] = voter("c")
+                await nodes["c"].start()
+                await until(lambda: all(is_well(drm) for drm in nodes.values()))
+        finally:
+            await asyncio.gather(*(drm.stop() for drm in nodes.values()))
+
+    [new] = read_certificates(Path("certs/ca.pem"))
+    assert {read_certificates(Path(f"certs/{name}.pem"))[0].issuer for name in peers} == {new.subject} != {old.subject}
+    assert len(tokens) == 1
+
+
+def is_well(drm: ResourceManager) -> bool:
+    status = drm.status()
+    return (status["health"], status["problem"]) == ("healthy", "")
