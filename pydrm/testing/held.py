@@ -103,14 +103,18 @@ class Held:
             ledger=cluster.access if cluster is not None else None,
             budget=budget,
         )
+        self._verdict = self.hold._state.work.verdict
         self.task = asyncio.create_task(self.handle.run(kind, self.hold))
         self.handle.run_by(self.task)
 
     def _record_change(self, handle: Handle) -> None:
-        # A stall changes neither the condition nor the detail.
+        # A stall or a verdict changes neither the condition nor the detail.
         before, self._stall = self._stall, (handle.stall, handle.stall_ms)
-        if before == self._stall:
-            self.told.append((handle.condition, handle.detail))
+        status = (handle.condition, handle.detail)
+        verdict, self._verdict = self._verdict, self.hold._state.work.verdict
+        is_verdict = verdict != self._verdict and status == (self.told or [(Condition.OPENING, "")])[-1]
+        if before == self._stall and not is_verdict:
+            self.told.append(status)
 
     def newest(self, key: AssignmentKey, token: int) -> bytes | None:
         """Return the latest checkpoint. Implements `CheckpointStore`."""

@@ -406,4 +406,6 @@ class FailingManager(FakeManager):
         row = next((row for row in super().resources() if row["id"] == id), None)
         failure = next((one for one in self.failures if one["id"] == id), {})
         state = {"state": "opening"} if id == "old" else {}
-        return row and row | {"failing_since": None, "origin": None, "cause": ""} | failure | state
+        return (
+            row and row | {"failing_since": None, "origin": None, "origin_since": None, "cause": ""} | failure | state
+        )

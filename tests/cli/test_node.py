@@ -19,7 +19,15 @@ from pydrm.cli.exits import Exit
 from pydrm.testing.ports import Ports
 from tests.waiting import PATIENCE_S
 
-WELL = {"detail": "", "next_try": None, "source": None, "failing_since": None, "origin": None, "cause": ""}
+WELL = {
+    "detail": "",
+    "next_try": None,
+    "source": None,
+    "failing_since": None,
+    "origin": None,
+    "origin_since": None,
+    "cause": "",
+}
 
 APP = """
 import asyncio

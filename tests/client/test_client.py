@@ -64,7 +64,12 @@ def test_resources_are_added_changed_and_removed_as_by_a_manager() -> None:
         assert client.get(Resource("r3", kind="websocket")) is None
         assert client.compare(R1, Resource("r3", kind="feed")) == {"r3": None}
         assert client.pause("r1", "r3", reason="moving machine") == ["r1"]
-        added = {"failing_since": None, "origin": None, "cause": ""}  # the fake manager is one of an earlier release
+        added = {
+            "failing_since": None,
+            "origin": None,
+            "origin_since": None,
+            "cause": "",
+        }  # the fake manager is one of an earlier release
         assert client.resources() == [row | added for row in manager.resources()]
         assert (client.resource("r2"), client.resource("r3")) == (client.resources()[1], None)
         assert client.resume(R1) == ["r1"]

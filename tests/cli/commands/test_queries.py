@@ -39,7 +39,9 @@ def test_json_prints_the_node_response_unchanged(command: str, capsys: pytest.Ca
     totals = {"rate": 0, "nodes": {"a": 0}, "messages": manager.status()["messages"] | {"callback_failures": 27}}
     status = manager.status() | {"activity": totals}
     # The fields that this older manager lacks are filled in.
-    rows = [row | {"failing_since": None, "origin": None, "cause": ""} for row in manager.resources()]
+    rows = [
+        row | {"failing_since": None, "origin": None, "origin_since": None, "cause": ""} for row in manager.resources()
+    ]
     expected = {"status": status, "resources": rows, "nodes": manager.status()["nodes"]}
     assert code == Exit.OK
     assert json.loads(output.out) == expected[command]

@@ -24,6 +24,10 @@ class Guard:
     def __init__(self) -> None:
         self.sockets: list[socket.socket] = []
 
+    @property
+    def _state(self):
+        return self
+
     def guard(self, sock: socket.socket, *, shared: bool = False) -> None:
         self.sockets.append(sock)
 
@@ -95,7 +99,7 @@ def test_ended_hold_cancels_all_attempts() -> None:
 
     async def scenario() -> None:
         with pytest.raises(Fenced):
-            await dial(SimpleNamespace(guard=guard), "127.0.0.2,127.0.0.1", 1, timeout_s=10)  # type: ignore[arg-type]
+            await dial(SimpleNamespace(guard=guard, _state=SimpleNamespace()), "127.0.0.2,127.0.0.1", 1, timeout_s=10)  # type: ignore[arg-type]
 
     asyncio.run(scenario())
 

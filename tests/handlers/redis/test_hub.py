@@ -39,7 +39,7 @@ class HandClock:
         self._passes = asyncio.Event()
 
 
-HOLD: Any = SimpleNamespace(node="a", guard=lambda sock, shared: None)
+HOLD: Any = SimpleNamespace(node="a", _state=SimpleNamespace(), guard=lambda sock, shared: None)
 
 
 def hub(port: int, clock: HandClock) -> RedisHub:

@@ -75,7 +75,7 @@ def test_rows_are_sorted_by_id() -> None:
     rows = resource_rows(built.state)
 
     opening = {"kind": "websocket", "state": "opening", "holder": "a", "detail": "", "next_try": None, "source": None}
-    opening |= {"failing_since": None, "origin": None, "cause": ""}
+    opening |= {"failing_since": None, "origin": None, "origin_since": None, "cause": ""}
     assert rows == [
         {"id": "r1", "token": built.token("r1"), **opening},
         {"id": "r2", "token": built.token("r2"), **opening},
