@@ -12,9 +12,9 @@ from pydrm import ConfigurationError, Elsewhere, Message, Permanent, Reconnect, 
 from pydrm.agent.handles.failure import FailedAttempt, Origin
 from pydrm.agent.handles.handle import OPENING_S, Handle
 from pydrm.agent.handles.hooks import HoldHooks
-from pydrm.agent.handles.retry_schedule import SOON_S
 from pydrm.agent.handles.run import CURRENT_CALL, AppFailed, AtRelease, HandlerFailed, run_app
 from pydrm.agent.handles.running_call import NotCalled, Releasing
+from pydrm.agent.handles.work_record import SHORT_SESSION_S
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.failures import Fault
 from pydrm.handlers.delivery.callbacks import call
@@ -618,7 +618,7 @@ async def test_handler_that_keeps_raising_soon_after_ready(error, has_messages, 
 
     assert conditions == {Condition.RETRYING if is_failing else Condition.OPEN}
     await until(lambda: len(runs) == 11, 11)
-    await until(lambda: cluster.is_open("r"), SOON_S + 2)
+    await until(lambda: cluster.is_open("r"), SHORT_SESSION_S + 2)
 
 
 @pytest.mark.parametrize("error", [Temporary, Permanent, Reconnect, ValueError, OSError])
