@@ -30,7 +30,7 @@ from collections.abc import Iterator, Mapping
 
 import msgspec
 
-from pydrm.core.state.records.assignments import Assignment, Holder, Phase
+from pydrm.core.state.records.assignments import Assignment, Condition, Holder, Phase
 from pydrm.core.state.records.definitions import Record
 from pydrm.core.state.records.nodes import Incarnation
 
@@ -50,6 +50,14 @@ class HandleStage(enum.Enum):
     LIVE = "live"  # open, opening, or waiting to retry
     CLOSING = "closing"
     GONE = "gone"  # its release was proposed: there is no handle, and never will be
+
+
+class Ending(enum.Enum):
+    """What follows the graceful close of a handle."""
+
+    SUSPENSION = "suspension"  # the resource is paused, quarantined or removed
+    HANDOFF = "handoff"  # it is opened again, here or on another node
+    OVERLAP = "overlap"  # the next holder has opened it already
 
 
 class ActionType(enum.Enum):
@@ -83,6 +91,15 @@ def _desired(assignment: Assignment, claim: Holder, record: Record) -> Desired:
     if phase is Phase.REMOVING or (phase is Phase.RELEASING and claim is assignment.holder):
         return Desired.RELEASE
     return Desired.OPEN if claim.revision == record.revision else Desired.KEEP
+
+
+def ending_of(assignment: Assignment | None, record: Record | None, token: int) -> Ending:
+    """Return what follows if the handle of *token* is closed now."""
+    if assignment is None or record is None or record.suspension is not None or assignment.phase is Phase.REMOVING:
+        return Ending.SUSPENSION
+    target = assignment.target
+    overlaps = target is not None and target.token != token and target.condition is Condition.OPEN
+    return Ending.OVERLAP if overlaps else Ending.HANDOFF
 
 
 def reconcile(wanted: Mapping[int, Desired], had: Mapping[int, HandleStage]) -> Iterator[Action]:

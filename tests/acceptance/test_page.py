@@ -385,7 +385,7 @@ def test_lost_messages_are_counted(node: tuple[FakeManager, str], page: Any) -> 
     """A resource is open although its callback fails."""
     page.goto(node[1])
     page.get_by_text(
-        "Messages since the nodes started: 27 failed in a callback, 1 dropped because the lease had expired"
+        "Messages since the nodes started: 27 failed in a callback, 1 dropped when their resource closed"
     ).wait_for()
 
 

@@ -149,6 +149,10 @@ async def run_app(
     CURRENT_CALL.set(call)
     if is_hook:
         hold.call_begins()
+    # Senders run beside the handler, and have their caller's timeout.
+    if blocks_handler := call is not None and not call.is_cleanup and (is_hook or at_release is AtRelease.CANCEL):
+        running.hook_began_at = running.clock.now()
+    is_cancelled = False
     try:
         if call is None:
             return await function(*arguments)
@@ -161,6 +165,7 @@ async def run_app(
         raise
     except BaseException as error:
         if not is_failure(hold, label, error, cancellations):
+            is_cancelled = True
             raise
         if isinstance(error, Fenced) and (is_handler or not hold.valid):
             raise
@@ -185,6 +190,10 @@ async def run_app(
             call.end()
         if is_hook:
             hold.call_ends()
+        if blocks_handler:
+            running.hook_began_at = None
+            if not is_cancelled:
+                restore_cancellations(hold, cancellations)
         # Not `reset`, which fails if the garbage collector closes this coroutine from another context.
         if CURRENT_CALL.get() is call and CURRENT_HOLD.get() is hold:
             CURRENT_HOLD.set(previous[0])
@@ -205,6 +214,18 @@ def is_failure(hold: Hold, label: str, error: BaseException, cancellations: int 
         fields = event("resource.exits", resource=hold.resource.id, token=hold.token, node=hold.node)
         logger.critical("%s raised SystemExit on the event loop, which ends the application", label, extra=fields)
     return isinstance(error, Exception)
+
+
+def restore_cancellations(hold: Hold, cancellations: int) -> None:
+    """
+    Lower the current task's count to *cancellations*, after the application's code has ended without being cancelled.
+
+    Before Python 3.13, a TaskGroup whose child fails may leave the count raised. Before 3.11.3, each `asyncio.timeout`
+    of that task then raises CancelledError.
+    """
+    task = asyncio.current_task()
+    while task is not None and task.cancelling() > cancellations and not hold._state.running_call.is_closing:
+        task.uncancel()
 
 
 def described(hold: Hold, error: BaseException) -> str:

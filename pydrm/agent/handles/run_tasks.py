@@ -1,15 +1,20 @@
 """
 `RunTasks`: the tasks that work for one run of a handler beside the handler's own task, such as senders.
 
-One of them serves `reconnect`. It calls the handler's reconnector if there is one. Otherwise it stops the handler with
-the steps and timeouts of a graceful release, but the hold remains, and `Handle` starts the handler again.
+Two of them serve `reconnect`:
+
+    Rule 1.  Running senders finish first, and new ones wait for the next connection.
+    Rule 2.  The handler's reconnector is called if there is one. Otherwise the handler is stopped with the steps and
+             timeouts of a graceful release, but the hold remains, and `Handle` starts the handler again.
+    Rule 3.  An async call that has hung for `drain_timeout` is ended by such a restart. If that would lose messages,
+             only the callback fails, unless another one hangs after it.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextvars
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
 from pydrm.agent.handles.hold import Hold
@@ -20,7 +25,16 @@ from pydrm.system.log import event, get_logger
 
 logger = get_logger("pydrm.agent.handle")
 
+# How long sends wait for a handler to exit after its reconnector has returned. It may reconnect without exiting.
+EXIT_S = 1.0
+
+# Timers may fire this much too early.
+_SOON_S = 0.002
+
 T = TypeVar("T")
+
+# Stops the handler, after waiting at most the given seconds for hooks and senders.
+Restart = Callable[["RunTasks", float], Coroutine[Any, Any, None]]
 
 
 class RunTasks:
@@ -43,6 +57,7 @@ class RunTasks:
         self._run = run
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._replacing: asyncio.Task[None] | None = None
+        self._watching: asyncio.Task[None] | None = None
         self._is_wanted = False
         self._earlier_cancellations = 0
 
@@ -61,11 +76,17 @@ class RunTasks:
         task.add_done_callback(self._tasks.pop)
         return task
 
-    def reconnect(self, why: str, is_open: bool, restart: Callable[[RunTasks], Awaitable[None]]) -> None:
+    def reconnect(self, why: str, is_open: bool, restart: Restart) -> None:
         """Call the reconnector if the resource *is_open*, or else *restart*. Concurrent requests are merged."""
         self.why, self._is_wanted = why, True
         if self._replacing is None or self._replacing.done():
             self._replacing = self.spawn(self._replace(is_open, restart))
+
+    def end_hang(self, why: str, restart: Restart) -> None:
+        """Apply rule 3 to the calls that delay a `reconnect`."""
+        self.why = why
+        if self._watching is None or self._watching.done():
+            self._watching = self.spawn(self._watch(restart))
 
     def interrupt(self) -> None:
         """Cancel the handler, for a restart."""
@@ -95,21 +116,66 @@ class RunTasks:
         if cancelled is not None:
             raise cancelled
 
-    async def _replace(self, is_open: bool, restart: Callable[[RunTasks], Awaitable[None]]) -> None:
+    async def _replace(self, is_open: bool, restart: Restart) -> None:
+        hold, running = self._hold, self._hold._state.running_call
+        if running.queue is not None and hold.reconnects:
+            hold.reconnect(self.why)  # a built-in connection applies rule 1 itself, as it does for `max_age`
+            return
+        if is_open and hold.reconnects:
+            with running.deferring_sends():
+                await running.wait_for_senders()
+                if await self._call_reconnector():
+                    return
+        await hold._state.early.turn()
+        # A restart would drop the queued messages, and one that is being retried.
+        while running.queue is not None and not await running.queue.catch_up():
+            pass
+        await restart(self, running.patience_s)
+
+    async def _call_reconnector(self) -> bool:
+        """Call the reconnector until all requests are served. Return False if the handler must be restarted."""
         hold = self._hold
-        while is_open and hold.reconnects:
+        while self._is_wanted and hold.reconnects:
             self._is_wanted = False
             try:
                 await run_app(
                     hold, "on_reconnect", hold.reconnect, self.why, timeout_s=SLOW_CALL_S, at_release=AtRelease.CANCEL
                 )
             except (Fenced, Releasing):
-                return
+                return True
             except HandlerError as error:
-                fields = event("callback.failed", resource=hold.resource.id, token=hold.token, node=hold.node)
-                logger.warning("restarting the handler, because its reconnector failed: %s", error, extra=fields)
-                break
-            if not self._is_wanted:
+                self._warn("callback.failed", "restarting the handler, because its reconnector failed: %s", error)
+                return False
+            if hold.sends and not self._is_wanted:
+                await hold._state.running_call.clock.sleep(EXIT_S)
+        return not self._is_wanted
+
+    async def _watch(self, restart: Restart) -> None:
+        running = self._hold._state.running_call
+        if not await self._until_hung():
+            return
+        if running.queue is not None and not running.queue.resumes and running.is_running:
+            running.fail_callback()
+            await running.clock.sleep(running.patience_s)
+            if not await self._until_hung():
                 return
-        await hold._state.early.turn()
-        await restart(self)
+        self._warn("callback.overdue", "restarting the handler, because a call has hung for %g s", running.patience_s)
+        if self._replacing is not None:
+            self._replacing.cancel()
+        # Without senders, the only work to wait for would be the call itself.
+        self._replacing = self.spawn(restart(self, running.patience_s if self._hold.sends else 0.0))
+
+    async def _until_hung(self) -> bool:
+        """Wait until an async call has hung. Return False once the `reconnect` is served, or the handler is closing."""
+        running, early = self._hold._state.running_call, self._hold._state.early
+        while not running.is_closing and (early.is_wanted or running.queue is not None):
+            began_at = running.async_call_began_at
+            left_s = running.patience_s - (0.0 if began_at is None else running.clock.now() - began_at)
+            if began_at is not None and left_s <= _SOON_S:
+                return True
+            await running.clock.sleep(left_s)
+        return False
+
+    def _warn(self, name: str, text: str, argument: object) -> None:
+        hold = self._hold
+        logger.warning(text, argument, extra=event(name, resource=hold.resource.id, token=hold.token, node=hold.node))

@@ -23,7 +23,7 @@ from pydrm.agent.agent import Agent
 from pydrm.agent.cluster import Cluster
 from pydrm.agent.handles.handle import Handle
 from pydrm.agent.handles.hold import Hold
-from pydrm.agent.handles.run import AppFailed, run_app
+from pydrm.agent.handles.run import CURRENT_HOLD, AppFailed, run_app
 from pydrm.agent.handles.running_call import NotCalled, Releasing
 from pydrm.agent.relay.messages import TIMEOUT_S_MAX, Order, OrderResponse, answer_of, decode_order, encoded
 from pydrm.agent.relay.reconnect import Reconnects, reconnect
@@ -253,6 +253,9 @@ class Relay:
         hold = handle.hold if handle is not None else None
         if handle is None or hold is None:
             return OrderResponse("not-held")
+        # The resource's own callback cannot wait for the next connection, which is only opened after it has returned.
+        if hold._state.running_call.defers_sends and CURRENT_HOLD.get() is not hold:
+            return OrderResponse("not-open", "it is reconnecting")
         if handle.condition is not Condition.OPEN:
             return OrderResponse("not-open", f"it is {handle.condition.value}: {handle.detail or 'not open yet'}")
         if not hold.sends:

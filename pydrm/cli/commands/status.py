@@ -19,7 +19,7 @@ from pydrm.text.plural import counted
 # Descriptions of the lost-message counters.
 _LOST_MESSAGES = {
     "callback_failures": "failed in a callback",
-    "dropped_messages": "dropped because the lease had expired",
+    "dropped_messages": "dropped when their resource closed",
     "overflowed_messages": "dropped from a full queue",
     "undecodable_messages": "not valid JSON",
     "cut_off_entries": "trimmed by Redis before they were read",

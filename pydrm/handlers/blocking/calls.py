@@ -83,6 +83,7 @@ class BlockingCalls:
         job.add_done_callback(partial(self._wakeups.resolve, returned))
         if call is not None:
             call.queued(job.cancel, pauses=not is_blocked)
+        hold._state.running_call.threads += 1
         try:
             await returned
         except asyncio.CancelledError:
@@ -96,6 +97,7 @@ class BlockingCalls:
                     _log_outcome(one, hold, label)
             raise
         finally:
+            hold._state.running_call.threads -= 1
             if is_blocked:
                 hold.waiting(returned, "")
         if job.cancelled():

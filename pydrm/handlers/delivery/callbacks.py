@@ -10,9 +10,10 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
+import sys
 from collections.abc import Awaitable, Callable, Iterator
 from random import SystemRandom
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal, NoReturn, TypeVar
 
 import attrs
 
@@ -20,7 +21,7 @@ from pydrm.agent.handles.failure import RETRIED_CALLBACK, FailedAttempt, Step, d
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.message import Message
 from pydrm.agent.handles.redaction import loggable, without_secrets
-from pydrm.agent.handles.run import is_failure
+from pydrm.agent.handles.run import is_failure, restore_cancellations
 from pydrm.agent.handles.running_call import NotCalled, lost_sends
 from pydrm.agent.handles.work_record import CALLBACK_SCOPES
 from pydrm.core.state.records.failures import Scope
@@ -45,6 +46,9 @@ Callback = Callable[[Any], Awaitable[Any]]
 OnError = Literal["skip", "retry"]
 
 M = TypeVar("M", bound=Message)
+
+# Passed to `_end` after a real cancellation, so that the task's count is left as it is.
+_CANCELLED = sys.maxsize
 
 _HINT = 'to retry failed messages, register the callback with on_error="retry"'
 _DROPPED = "those received after it are dropped, unless the server sends them again"
@@ -102,6 +106,10 @@ class CallbackFailed(Exception):
         self.attempt = attempt
 
 
+class RetriesEnded(Reconnect):
+    """`reconnect` has ended the retries of a message whose connection is lost. It has not been counted."""
+
+
 async def call(
     callback: Callback | None,
     message: M,
@@ -120,7 +128,8 @@ async def call(
     milliseconds, and if the process is frozen during that time, another node may have taken over the resource.
 
     Note the checkpoint when this returns, before the next `await`. A graceful release waits for the running callback
-    and cancels the handler at that `await`. From then on, this function only waits to be cancelled.
+    and cancels the handler at that `await`. From then on, this function only waits to be cancelled, unless the
+    release is draining a `Backlog`.
 
     A callback with `on_error="retry"` is called until it succeeds. If it raises Permanent, the result is None.
 
@@ -136,6 +145,7 @@ async def call(
     Raises:
         Fenced: The hold has ended; *callback* was not called, or not called again.
         CallbackFailed: *callback* raised an error, and is not retried.
+        RetriesEnded: *callback* is not called again.
     """
     hold = message.hold
     if callback is None:
@@ -146,9 +156,10 @@ async def call(
     if isinstance(callback, Retried):
         reconnects = Reconnect in let_through
         return await _call_until_done(callback, message, counts, logger, describe, reconnects, continues)
-    if hold._state.running_call.stops_messages and not continues:
-        await _until_cancelled()
-    begun = _begin(hold, counts, is_new=not continues)
+    running = hold._state.running_call
+    if running.stops_messages and not (continues or running.is_draining):
+        await until_cancelled()
+    cancellations = _begin(hold, counts, is_new=not continues)
     try:
         result = await callback(message)
         if hold._state.work.failures is not None:
@@ -161,7 +172,8 @@ async def call(
             attrs.evolve(FailedAttempt.in_callback(error), scope=Scope.CALLBACK).attach(error)
         raise
     except BaseException as error:
-        if not is_failure(hold, "a callback", error):
+        if not is_failure(hold, "a callback", error, cancellations):
+            cancellations = _CANCELLED
             raise
         counts.callback_failures += 1
         hold._state.meter.errors += 1
@@ -173,7 +185,7 @@ async def call(
             hold._record_failure(attrs.evolve(attempt, scope=Scope.MESSAGE))
         raise CallbackFailed(attempt) from None
     finally:
-        _end(hold, counts, begun)
+        _end(hold, counts, cancellations)
 
 
 async def _call_until_done(
@@ -186,13 +198,14 @@ async def _call_until_done(
     continues: bool,
 ) -> Any:
     """Call *callback* until it returns or raises Permanent. If *reconnects*, Reconnect propagates."""
-    hold = message.hold
+    hold, running = message.hold, message.hold._state.running_call
     retries: Retries | None = None
     try:
-        while not hold._state.running_call.is_closing or (
-            retries is None and (continues or not hold._state.running_call.stops_messages)
+        while not running.is_closing or (
+            retries is None and (continues or not running.stops_messages or running.is_draining)
         ):
-            begun = _begin(hold, counts, is_new=not continues and retries is None)
+            is_last = retries is not None and running.queue is not None and running.queue.ends_retries
+            cancellations = _begin(hold, counts, is_new=not continues and retries is None)
             lost_sends.set(lost := list[tuple[int, Exception]]())
             try:
                 result = await callback.function(message)
@@ -202,7 +215,10 @@ async def _call_until_done(
             except NotCalled:
                 raise _late(hold, counts) from None
             except BaseException as error:
-                if not is_failure(hold, "a callback", error) or (reconnects and isinstance(error, Reconnect)):
+                if not is_failure(hold, "a callback", error, cancellations):
+                    cancellations = _CANCELLED
+                    raise
+                if reconnects and isinstance(error, Reconnect):
                     raise
                 hold._state.meter.errors += 1
                 attempt = FailedAttempt.in_callback(error)
@@ -217,13 +233,15 @@ async def _call_until_done(
                     counts.callback_failures += 1
                     _log_failure(hold, logger, error, f"its connection is lost, so {describe(message)} and {_DROPPED}")
                     raise Reconnect("a callback cannot send on a lost connection") from None
+                if is_last:
+                    raise RetriesEnded("the connection was lost while a message was being retried") from None
                 retries = retries or Retries(callback, hold, describe(message), logger)
                 delay_s = retries.failed(error, attrs.evolve(attempt, scope=Scope.CALLBACK), decision)
             finally:
-                _end(hold, counts, begun)
+                _end(hold, counts, cancellations)
             await hold._state.early.wait(callback.clock.sleep(delay_s))
             hold._state.early.served()
-        await _until_cancelled()
+        await until_cancelled()
     except (Fenced, asyncio.CancelledError):
         if retries is not None:
             retries.abandon()
@@ -233,8 +251,10 @@ async def _call_until_done(
             retries.close()
 
 
-def _begin(hold: Hold, counts: Counts, *, is_new: bool) -> float:
-    """Record the start of a callback, count its message if *is_new*, and return the time. Raises Fenced."""
+def _begin(hold: Hold, counts: Counts, *, is_new: bool) -> int:
+    """Record the start of a callback, count its message if *is_new*, and return `Task.cancelling`. Raises Fenced."""
+    task = asyncio.current_task()
+    assert task is not None
     hold.call_begins()
     begun = counts.now()
     if is_new:
@@ -243,13 +263,16 @@ def _begin(hold: Hold, counts: Counts, *, is_new: bool) -> float:
     if not hold.valid:
         hold.call_ends()
         raise _late(hold, counts)
-    hold._state.running_call.begin()
-    return begun
+    hold._state.running_call.begin(task, begun)
+    return task.cancelling()
 
 
-def _end(hold: Hold, counts: Counts, begun: float) -> None:
-    counts.callback_seconds.record(counts.now() - begun)
-    hold._state.running_call.end()
+def _end(hold: Hold, counts: Counts, cancellations: int) -> None:
+    running = hold._state.running_call
+    if running.callback_task is not None and running.callback_task.cancelling() > cancellations:
+        restore_cancellations(hold, cancellations)
+    counts.callback_seconds.record(counts.now() - running.callback_began_at)
+    running.end()
     hold.call_ends()
 
 
@@ -259,8 +282,9 @@ def _record_done(hold: Hold, continues: bool) -> None:
         hold._record_work(CALLBACK_SCOPES)
 
 
-async def _until_cancelled() -> None:
-    await asyncio.Event().wait()
+async def until_cancelled() -> NoReturn:
+    while True:
+        await asyncio.Event().wait()
 
 
 def _is_caused(error: BaseException, by: Exception) -> bool:

@@ -17,7 +17,7 @@ import asyncio
 import logging
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from typing import Any, ClassVar, Generic, NoReturn, Protocol, TypeVar
 
 from pydrm.agent.handles.failure import FailedAttempt, Origin
@@ -25,10 +25,11 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.message import Message
 from pydrm.core.state.records.failures import Scope
 from pydrm.core.state.records.resource import Json
-from pydrm.errors import HandlerError, InvalidResource, Reconnect
+from pydrm.errors import Fenced, HandlerError, InvalidResource, Reconnect
 from pydrm.handlers.delivery.app_errors import for_handle, is_from_pydrm
+from pydrm.handlers.delivery.backlog import Backlog
 from pydrm.handlers.delivery.bursts import free_space
-from pydrm.handlers.delivery.callbacks import Callback, CallbackFailed, call
+from pydrm.handlers.delivery.callbacks import Callback, CallbackFailed, RetriesEnded, call, until_cancelled
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.log_fields import log_fields
 from pydrm.system.clock import Random
@@ -40,8 +41,6 @@ INTEGER_MIN, INTEGER_MAX = -(2**63), 2**64 - 1
 AGE_SPREAD = 0.1
 
 _UNDECODABLE = FailedAttempt("", brief="the messages could not be decoded", scope=Scope.MESSAGE)
-
-Receiving = Callable[["IdleTimer | None"], Coroutine[Any, Any, NoReturn]]
 
 T = TypeVar("T")
 M = TypeVar("M", bound=Message)
@@ -67,9 +66,11 @@ class Deliverer(ABC, Generic[T, M]):
     Attributes:
         PROPAGATED_ERRORS: The errors of a callback that end the connection; see `call`.
         UNUSABLE: The released name of the log event for a message that cannot be used.
+        finished: The number of messages that were delivered or skipped.
+        is_delivering: Whether a message is being delivered. It stays set if that is interrupted.
     """
 
-    __slots__ = ("_callback", "_counts", "_hold", "_warned")
+    __slots__ = ("_callback", "_counts", "_hold", "_warned", "finished", "is_delivering")
 
     LOGGER: ClassVar[logging.Logger]
     PROPAGATED_ERRORS: ClassVar[tuple[type[Exception], ...]] = ()
@@ -80,6 +81,8 @@ class Deliverer(ABC, Generic[T, M]):
         self._callback = callback
         self._counts = counts
         self._warned = False
+        self.finished = 0
+        self.is_delivering = False
 
     async def deliver(self, data: T) -> None:
         """Call the callback with *data*, and note the checkpoint unless it fails. Raises Fenced if the hold ended."""
@@ -90,7 +93,10 @@ class Deliverer(ABC, Generic[T, M]):
             self._counts.undecodable_messages += 1
             self._hold._record_failure(_UNDECODABLE)
             self._warn("a message that cannot be decoded is dropped: %s", error)
-        if message is not None:
+        if message is None:
+            self._hold._state.running_call.notify()
+        else:
+            self.is_delivering = True
             try:
                 await call(
                     self._callback,
@@ -101,9 +107,15 @@ class Deliverer(ABC, Generic[T, M]):
                     let_through=self.PROPAGATED_ERRORS,
                 )
             except CallbackFailed:
+                self.finished, self.is_delivering = self.finished + 1, False
                 return
+            except Fenced:
+                self.is_delivering = False  # it has been counted
+                raise
             except Reconnect as request:
+                self.is_delivering = isinstance(request, RetriesEnded)
                 raise self._reconnecting(request) from None
+        self.finished, self.is_delivering = self.finished + 1, False
         self._advance(data, message)
 
     @abstractmethod
@@ -141,7 +153,7 @@ class Receiver(Deliverer[T, M]):
         state: See `Message.state`. None until it is needed.
     """
 
-    __slots__ = ("_idle", "_options", "broken", "given_up", "is_broken_by_app", "raised", "state")
+    __slots__ = ("_idle", "_options", "_queued", "broken", "given_up", "is_broken_by_app", "raised", "state")
 
     PROPAGATED_ERRORS = (Reconnect,)
     UNUSABLE = "message.unusable"
@@ -155,22 +167,57 @@ class Receiver(Deliverer[T, M]):
         self.raised: HandlerError | None = None
         self.state: dict[str, Any] | None = None
         self._options = options
+        # The number of messages that `_fill` has read, and that wait for their delivery.
+        self._queued = 0
         self._idle: IdleTimer | None = None
         if hold.resource.get("idle_timeout") is not None:
             hold._state.work.idle_timeout_s = options.idle_timeout_s or 0.0
 
-    def receive(self, max_age_s: float | None = None) -> Coroutine[Any, Any, NoReturn]:
+    @property
+    @abstractmethod
+    def is_open(self) -> bool: ...
+
+    @property
+    def queued(self) -> int:
+        """See `Inbox`."""
+        return self._queued + self._buffered() if self._callback is not None else 0
+
+    @property
+    def resumes(self) -> bool:
+        """See `Inbox`."""
+        return self._hold.last_checkpoint not in (None, "")
+
+    def stop_reading(self) -> bool:
+        """See `Inbox`."""
+        return False
+
+    async def receive(self, max_age_s: float | None = None) -> NoReturn:
         """
         Deliver messages until `CLOSED` or Fenced is raised.
 
         Reconnect after *max_age_s* seconds, if given.
         """
-        # Returning a coroutine instead of being one saves a few hundred bytes per connection.
-        receiving = self._receive if self._options.when_full == "wait" else self._receive_queued
         idle_timeout_s = self._options.idle_timeout_s
-        if idle_timeout_s is None and max_age_s is None:
-            return receiving(None)
-        return self._receive_with_timers(receiving, idle_timeout_s, max_age_s)
+        idle = self._idle = IdleTimer(idle_timeout_s, self.force_close) if idle_timeout_s is not None else None
+        age = None
+        if max_age_s is not None:
+            why = f"the previous connection was open for {max_age_s:.0f} s"
+            age = asyncio.get_running_loop().call_later(max_age_s, self.reconnect, why)
+        backlog = Backlog(self, self._hold, self._counts)
+        try:
+            await (self._receive(idle) if self._options.when_full == "wait" else self._receive_queued(idle))
+        except (Exception, asyncio.CancelledError) as error:
+            await self._stop()
+            if not (isinstance(error, self.CLOSED) and self._hold._state.running_call.stops_messages):
+                raise
+        finally:
+            backlog.close()
+            if idle is not None:
+                idle.stop()
+            if age is not None:
+                age.cancel()
+        # The release is about to cancel the handler. If it went on, that would interrupt its hook's cleanup.
+        await until_cancelled()
 
     def force_close(self, why: str, by_app: bool = False) -> None:
         """Abort the connection, recording *why* unless a reason is already set."""
@@ -206,6 +253,13 @@ class Receiver(Deliverer[T, M]):
         """Wait for the next message. Raises `CLOSED` when there are no more."""
 
     @abstractmethod
+    def _buffered(self) -> int:
+        """Return the number of messages that have arrived, and that `_next` has not returned."""
+
+    async def _stop(self) -> None:
+        """Prepare for the last call of `_buffered`, because nothing more is delivered."""
+
+    @abstractmethod
     def _abort(self) -> None:
         """Abort the connection. Messages that were already received may still be returned by `_next`."""
 
@@ -215,23 +269,7 @@ class Receiver(Deliverer[T, M]):
 
     @abstractmethod
     def reconnect(self, why: str) -> None:
-        """Set `given_up` and close the connection. Idempotent."""
-
-    async def _receive_with_timers(
-        self, receiving: Receiving, idle_timeout_s: float | None, max_age_s: float | None
-    ) -> NoReturn:
-        idle = self._idle = IdleTimer(idle_timeout_s, self.force_close) if idle_timeout_s is not None else None
-        age = None
-        if max_age_s is not None:
-            why = f"the previous connection was open for {max_age_s:.0f} s"
-            age = asyncio.get_running_loop().call_later(max_age_s, self.reconnect, why)
-        try:
-            await receiving(idle)
-        finally:
-            if idle is not None:
-                idle.stop()
-            if age is not None:
-                age.cancel()
+        """Set `given_up`, and close the connection without losing a message that has arrived. Idempotent."""
 
     async def _receive(self, idle: IdleTimer | None) -> NoReturn:
         while True:
@@ -263,6 +301,7 @@ class Receiver(Deliverer[T, M]):
     async def _fill(self, queue: _Queue[T], delivering: asyncio.Task[None], idle: IdleTimer | None) -> NoReturn:
         while True:
             data = await self._next()
+            self._queued += 1
             if idle is not None:
                 idle.heard()
             if delivering.done():
@@ -274,6 +313,7 @@ class Receiver(Deliverer[T, M]):
             elif self._options.when_full == "drop_oldest":
                 queue.drop_oldest()
                 queue.put(data)
+                self._queued -= 1
                 self._counts.overflowed_messages += 1
             else:
                 self.force_close(
@@ -283,7 +323,9 @@ class Receiver(Deliverer[T, M]):
 
     async def _deliver_all(self, queue: _Queue[T]) -> None:
         while True:
-            await self.deliver(await queue.take())
+            data = await queue.take()
+            self._queued -= 1
+            await self.deliver(data)
             queue.done()
 
     def _reconnecting(self, request: Reconnect) -> Exception:

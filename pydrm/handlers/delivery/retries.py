@@ -65,6 +65,7 @@ class Retries:
         self._attempts = 0
         self._logged_at = float("-inf")
         self._stays, hold.stays = hold.stays, True
+        hold._state.running_call.is_retrying = True
 
     def failed(self, error: BaseException, attempt: FailedAttempt, decision: Decision) -> float:
         """Log and report a failed attempt. Return the seconds until the next one."""
@@ -90,7 +91,10 @@ class Retries:
         return max(decision.wait_s(self._backoff.next_s), DELAY_MIN_S)
 
     def abandon(self) -> None:
-        """Log that the hold has ended before the message was delivered."""
+        """Log that the hold has ended before the message was delivered, unless its `Backlog` will log the loss."""
+        queue = self._hold._state.running_call.queue
+        if queue is not None and not queue.resumes:
+            return
         self._logger.warning(
             "the resource was closed while %s was being retried; it and later messages are lost unless the resource "
             "resumes from a checkpoint",
@@ -101,4 +105,5 @@ class Retries:
     def close(self) -> None:
         """Restore the status of the resource."""
         self._hold.stays = self._stays
+        self._hold._state.running_call.is_retrying = False
         self._hold.stalled("")

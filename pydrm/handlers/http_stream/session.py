@@ -6,6 +6,8 @@ from __future__ import annotations
 
 import re
 from collections import deque
+from collections.abc import Iterable
+from contextlib import suppress
 from typing import TYPE_CHECKING, NoReturn
 
 from pydrm.agent.handles.hold import Hold
@@ -55,6 +57,7 @@ class StreamSession(Receiver[Parsed, StreamEvent]):
         self._recorded_id = plan.last_id
         self._parsed: deque[Parsed] = deque()
         self._has_ended = False
+        self._discarded = 0
 
     @property
     def is_open(self) -> bool:
@@ -64,7 +67,27 @@ class StreamSession(Receiver[Parsed, StreamEvent]):
         """Close the connection. `receive` ends after delivering the events already received. Idempotent."""
         if self.given_up is None:
             self.given_up = why
+            if self.is_open and (queue := self._hold._state.running_call.queue) is not None:
+                queue.limit_retries(False)
             self._abort()
+
+    def stop_reading(self) -> bool:
+        self._abort()
+        return True
+
+    def _buffered(self) -> int:
+        return self._discarded
+
+    async def _stop(self) -> None:
+        """Count the events that are left. Until now that was unknown, because they are parsed on demand."""
+        if self._callback is None or self.resumes:
+            return
+        self._abort()
+        events: Iterable[Parsed] = self._parsed
+        with suppress(StreamEnded):
+            while True:
+                self._discarded += sum(content is not None for content, _, _ in events)
+                events = await self._read()
 
     def _abort(self) -> None:
         self._response.close()
@@ -75,11 +98,11 @@ class StreamSession(Receiver[Parsed, StreamEvent]):
     async def _receive(self, idle: IdleTimer | None) -> NoReturn:
         # Unlike the inherited loop, this one resets the timer once per chunk instead of once per event.
         while True:
-            events = await self._read()
+            self._parsed.extend(await self._read())
             if idle is not None:
                 idle.busy()
-            for parsed in events:
-                await self.deliver(parsed)
+            while self._parsed:
+                await self.deliver(self._parsed.popleft())
             if idle is not None:
                 idle.heard()
 

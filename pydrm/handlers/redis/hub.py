@@ -317,6 +317,14 @@ class ChannelSubscription:
     def full(self) -> bool:
         return len(self._queue) == self._queue.maxlen
 
+    @property
+    def queued(self) -> int:
+        return len(self._queue)
+
+    @property
+    def is_lost(self) -> bool:
+        return bool(self._lost)
+
     def put(self, heard: PublishedMessage) -> None:
         if self.full:
             self.overrun += 1

@@ -11,7 +11,8 @@ from websockets.exceptions import ConnectionClosed, ConnectionClosedError
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.message import Message
-from pydrm.errors import Temporary
+from pydrm.errors import Reconnect, Temporary
+from pydrm.handlers.delivery.backlog import CATCH_UP_S
 from pydrm.handlers.delivery.callbacks import Callback
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.decoding import json_message
@@ -26,7 +27,7 @@ logger = get_logger(__name__)
 class Session(Receiver[str | bytes, Message]):
     """The message loop of one open connection. `receive` ends with ConnectionClosed."""
 
-    __slots__ = ("_closing", "_connection", "_endpoint")
+    __slots__ = ("_closing", "_connection", "_endpoint", "_replacing")
 
     LOGGER = logger
     CLOSED = ConnectionClosed
@@ -36,6 +37,7 @@ class Session(Receiver[str | bytes, Message]):
     ) -> None:
         super().__init__(hold, endpoint.options, callback, counts)
         self._closing: asyncio.Task[None] | None = None
+        self._replacing: asyncio.Task[None] | None = None
         self._connection = connection
         self._endpoint = endpoint
 
@@ -61,18 +63,51 @@ class Session(Receiver[str | bytes, Message]):
         await self._connection.send(data)
 
     def reconnect(self, why: str) -> None:
-        """Close the connection. `receive` ends after delivering the messages already received. Idempotent."""
+        """Close the connection once the queued messages and running senders no longer need it. Idempotent."""
         if self.given_up is None:
             self.given_up = why
-            self._closing = asyncio.create_task(
-                leave(self._connection, self._hold, words=self._endpoint.unsubscribe),
-                name=f"pydrm {self._hold.resource.id} close",
-            )
+            if self.is_open and self._closing is None:
+                self._replacing = asyncio.create_task(self._replace(), name=f"pydrm {self._hold.resource.id} reconnect")
+            else:
+                self._close()
+
+    async def _replace(self) -> None:
+        running = self._hold._state.running_call
+        if (queue := running.queue) is None:
+            self._close()
+            return
+        has_caught_up = await queue.catch_up()
+        with running.deferring_sends():
+            await running.wait_for_senders()
+            if has_caught_up:
+                await running.until(lambda: not self.is_delivering and not self.queued, CATCH_UP_S)
+            if running.is_closing:
+                return  # the release closes it
+            if self.is_open:
+                queue.limit_retries(False)
+            await asyncio.wait({self._close()})
+
+    def _close(self) -> asyncio.Task[None]:
+        if self._closing is None:
+            leaving = leave(self._connection, self._hold, words=self._endpoint.unsubscribe)
+            self._closing = asyncio.create_task(leaving, name=f"pydrm {self._hold.resource.id} close")
+        return self._closing
 
     # --- receiving ---------------------------------------------------------------------------------------------------
 
     def _next(self) -> Awaitable[str | bytes]:
         return self._connection.recv()
+
+    def _buffered(self) -> int:
+        return self._connection.buffered
+
+    async def _stop(self) -> None:
+        if self._replacing is not None:
+            self._replacing.cancel()
+
+    def _reconnecting(self, request: Reconnect) -> Exception:
+        self._close()
+        return super()._reconnecting(request)
 
     def _abort(self) -> None:
         self._connection.abort()

@@ -211,7 +211,7 @@ def test_status_counts_the_lost_messages_of_all_nodes_if_it_can(
 
     [line] = [line for line in capsys.readouterr().out.splitlines() if line.startswith("messages")]
     assert line == (
-        f"messages   {failed} failed in a callback, 1 dropped because the lease had expired, "
+        f"messages   {failed} failed in a callback, 1 dropped when their resource closed, "
         f"7 trimmed by Redis before they were read, since {since} started"
     )
 

@@ -69,6 +69,7 @@ _BUFFER_BYTES = 2048
 
 _PING_BYTES = len(PING)
 _CONTROL_BYTES_MAX = 125  # RFC 6455, section 5.5
+_DATA = (picows.WSMsgType.TEXT, picows.WSMsgType.BINARY, picows.WSMsgType.CONTINUATION)
 
 
 async def connect(hold: Hold, endpoint: Endpoint, tls: ssl.SSLContext | None) -> WebsocketConnection:
@@ -166,6 +167,7 @@ class _ClientConnection(ClientConnection):
 
     Attributes:
         ahead_bytes_max: The number of buffered bytes at which reading pauses; see `connection`.
+        buffered: The number of complete messages in the queue of picows, which is private.
         close_bytes_max: The size of the largest close frame that this class needs to see.
         is_waiting: Whether `recv` is waiting, which means that no frame is buffered.
         paused: The transport while reading is paused, otherwise None.
@@ -173,6 +175,7 @@ class _ClientConnection(ClientConnection):
 
     ws_transport: picows.WSTransport
     ahead_bytes_max = AHEAD_BYTES_MAX
+    buffered = 0
     close_bytes_max = 1
     is_waiting = True
     paused: asyncio.Transport | None = None
@@ -204,6 +207,8 @@ class _ClientConnection(ClientConnection):
         ):
             return
         _process_frame(self, transport, frame)
+        if frame.fin and (size > _CONTROL_BYTES_MAX or frame.msg_type in _DATA):
+            self.buffered += 1
         if self.is_waiting:
             self.is_waiting = False
             self._ahead_bytes = 0
@@ -248,13 +253,19 @@ class _PicowsConnection:
     def transport(self) -> asyncio.WriteTransport:
         return self._transport.underlying_transport
 
+    @property
+    def buffered(self) -> int:
+        return self._connection.buffered
+
     async def recv(self) -> str | bytes:
         connection = self._connection
         self.reads = connection.is_waiting = True
         # The event loop calls it only if there is no message yet.
         reading_on = asyncio.get_running_loop().call_soon(connection.resume_reading) if connection.paused else None
         try:
-            return await connection.recv()
+            data = await connection.recv()
+            connection.buffered -= 1
+            return data
         except Closed as closed:
             _raise_lost(closed, self._failure)
         finally:

@@ -95,6 +95,10 @@ class _WebsocketsConnection(asyncio.Protocol):
     def is_open(self) -> bool:
         return self._protocol.state is _OPEN
 
+    @property
+    def buffered(self) -> int:
+        return len(self._queue.messages)
+
     async def handshake(self, request: bytes) -> None:
         """Send *request* and wait until the server accepts the upgrade. Raises InvalidHandshake."""
         if not self.transport.is_closing():

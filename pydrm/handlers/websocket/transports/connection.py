@@ -37,6 +37,10 @@ class WebsocketConnection(Protocol):
     def text_pongs(self) -> TextPongs | None:
         """Answers text pings as they arrive, if the resource has any."""
 
+    @property
+    def buffered(self) -> int:
+        """The number of complete messages that `recv` has not returned yet."""
+
     async def recv(self) -> str | bytes:
         """Return the next message. If it is not called, reading pauses when the queue is full."""
 

@@ -134,6 +134,10 @@ class TextPings:
     def text_pongs(self) -> TextPongs | None:
         return self._connection.text_pongs
 
+    @property
+    def buffered(self) -> int:
+        return self._connection.buffered
+
     async def recv(self) -> str | bytes:
         if (pongs := self._connection.text_pongs) is not None:
             pongs.release()

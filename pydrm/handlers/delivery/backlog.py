@@ -1,0 +1,118 @@
+"""
+`Backlog`: decides what becomes of the messages that have arrived on a connection when it is closed.
+
+    the connection ends for         its messages are
+    a reconnect or `max_age`        all delivered, as far as possible while it is still open
+    a move, a change or a stop      delivered for a short time, unless the next holder resumes from a checkpoint
+    anything else on this node      dropped
+
+Without a checkpoint, the dropped messages are lost. They are counted, and logged in one record.
+"""
+
+from __future__ import annotations
+
+import logging
+from math import inf
+from typing import ClassVar, Protocol
+
+from pydrm.agent.handles.hold import Hold
+from pydrm.handlers.delivery.counters import Counts
+from pydrm.handlers.delivery.log_fields import log_fields
+from pydrm.system.log import event
+
+# How long a reconnect waits for the messages that arrived after it was requested. A busy queue may never be empty.
+CATCH_UP_S = 1.0
+
+
+class Inbox(Protocol):
+    """A `Deliverer` with a queue."""
+
+    LOGGER: ClassVar[logging.Logger]
+    finished: int
+    is_delivering: bool
+
+    @property
+    def is_open(self) -> bool: ...
+
+    @property
+    def queued(self) -> int:
+        """The number of messages that wait behind the one that is being delivered."""
+
+    @property
+    def resumes(self) -> bool:
+        """Whether the next connection gets the undelivered messages again."""
+
+    def stop_reading(self) -> bool:
+        """Close the connection, unless replies or other resources need it. Return whether it is closed."""
+
+
+class Backlog:
+    """The `MessageQueue` of one connection. Call `close` when nothing more is delivered."""
+
+    __slots__ = ("_counts", "_deadline", "_given_up", "_hold", "_inbox", "_last", "_overlaps", "_running")
+
+    def __init__(self, inbox: Inbox, hold: Hold, counts: Counts) -> None:
+        self._inbox = inbox
+        self._hold = hold
+        self._counts = counts
+        self._running = hold._state.running_call
+        self._running.queue = self
+        # Messages are identified by the value of `Inbox.finished` during their delivery. A drain ends before `_last`.
+        self._last: float = 0
+        self._given_up: int | None = None
+        self._deadline = -inf
+        self._overlaps = False
+
+    @property
+    def resumes(self) -> bool:
+        return self._inbox.resumes
+
+    def drain(self, timeout_s: float, *, overlaps: bool) -> None:
+        if not self.resumes:
+            self._last = inf if self._inbox.stop_reading() else self._inbox.finished + self._size
+            self._deadline, self._overlaps = self._running.clock.now() + timeout_s, overlaps
+
+    @property
+    def is_draining(self) -> bool:
+        has_more = self._last == inf or self._has_message_before(self._last)
+        return has_more and self._running.clock.now() < self._deadline and not self.resumes
+
+    async def catch_up(self) -> bool:
+        running, last = self._running, self._inbox.finished + self._size
+        while self._has_message_before(last):
+            before = self._inbox.finished
+            is_done = await running.until(lambda: not self._has_message_before(last), running.patience_s)
+            if not is_done and self._inbox.finished == before:
+                return False
+        await running.until(lambda: not self._size, CATCH_UP_S)
+        return not running.is_retrying
+
+    def limit_retries(self, is_limited: bool = True) -> None:
+        self._given_up = self._inbox.finished if is_limited and self._inbox.is_delivering else None
+
+    @property
+    def ends_retries(self) -> bool:
+        return self._given_up == self._inbox.finished and not self._inbox.is_open
+
+    def close(self) -> None:
+        self._running.queue = None
+        self._running.notify()
+        lost = self._size
+        if self._overlaps:
+            # The next holder has received the later ones.
+            lost = int(min(lost, self._last - self._inbox.finished))
+        if lost > 0 and not self.resumes:
+            self._counts.dropped_messages += lost
+            self._inbox.LOGGER.warning(
+                "the connection was closed with undelivered messages, and there is no checkpoint; dropped: %d",
+                lost,
+                extra=event("callback.abandoned", log_fields(self._hold)),
+            )
+
+    @property
+    def _size(self) -> int:
+        return self._inbox.is_delivering + self._inbox.queued
+
+    def _has_message_before(self, number: float) -> bool:
+        # The size matters because messages also leave a queue by overflowing.
+        return self._inbox.finished < number and self._size > 0
