@@ -6,16 +6,16 @@ They are synchronous because the async fixtures of pytest-asyncio and anyio cann
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 # pytest imports this module on every run, so everything else is imported lazily.
 if TYPE_CHECKING:
-    from pydrm import Client, Connect, ResourceManager
+    from pydrm import Client, Failure, ResourceManager
     from pydrm.testing.background import NodeFactory
-    from pydrm.testing.recorded import RecordedHold, RecordedMessage
+    from pydrm.testing.recorded import RecordedConnect, RecordedHold, RecordedMessage
 
 __all__ = ["pydrm_client", "pydrm_connect", "pydrm_hold", "pydrm_message", "pydrm_node"]
 
@@ -50,31 +50,52 @@ def pydrm_message(pydrm_hold: Callable[..., RecordedHold]) -> Callable[..., Reco
 
     A built-in *kind* gets its own class, such as `StreamEvent`, with the attributes that the arguments name. Use
     `event_id` for `StreamEvent.id`, because `id` is the resource's.
-    """
-    from pydrm.testing.recorded import recorded_message
 
-    def make(data: Any, **hold: Any) -> RecordedMessage:
-        return recorded_message(data, pydrm_hold(**hold))
+    With `hold=connect.hold`, the message arrives on the connection of a `pydrm_connect`, and shares its `state`.
+    """
+    from pydrm.testing.recorded import RecordedHold, recorded_message
+
+    def make(data: Any, **arguments: Any) -> RecordedMessage:
+        # A resource may also have a field of that name.
+        if isinstance(arguments.get("hold"), RecordedHold):
+            return recorded_message(data, arguments.pop("hold"), **arguments)
+        return recorded_message(data, pydrm_hold(**arguments))
 
     return make
 
 
 @pytest.fixture
-def pydrm_connect(pydrm_hold: Callable[..., RecordedHold]) -> Callable[..., Connect]:
+def pydrm_connect(pydrm_hold: Callable[..., RecordedHold]) -> Callable[..., RecordedConnect]:
     """
-    Return a factory for a `Connect` that can be passed to an `on_connect` hook. Its arguments go to `pydrm_hold`.
+    Return a factory for a `Connect` that can be passed to an `on_connect` hook. Other arguments go to `pydrm_hold`.
 
         connect = pydrm_connect("account", url="wss://example.com/feed", token=7, checkpoint=41)
+        connect = pydrm_connect("account", rejected=True, last_failure=Failure(close_code=4004))
+        connect = pydrm_connect("account", incoming=[{"type": "hello"}, {"type": "auth_ok"}])
 
     The fields `url`, `headers` and `subscribe` are its initial values. Templates in them are not rendered.
+
+    After `open`, the socket receives the *incoming* messages as they are, and raises those that are exceptions. When
+    none is left, it raises TimeoutError. What it sends is in `hold.sent`.
     """
     from copy import deepcopy
 
-    from pydrm import Connect
+    from pydrm.testing.recorded import RecordedConnect
 
-    def make(id: str = "r1", *, url: str = "wss://example.com", kind: str = "websocket", **hold: Any) -> Connect:
-        held = pydrm_hold(id, kind=kind, url=url, **hold)
-        return Connect(url, dict(hold.get("headers") or {}), deepcopy(hold.get("subscribe")), held)
+    def make(
+        id: str = "r1",
+        *,
+        url: str = "wss://example.com",
+        kind: str = "websocket",
+        rejected: bool = False,
+        last_failure: Failure | None = None,
+        incoming: Iterable[Any] = (),
+        **hold: Any,
+    ) -> RecordedConnect:
+        held, headers = pydrm_hold(id, kind=kind, url=url, **hold), dict(hold.get("headers") or {})
+        connect = RecordedConnect(url, headers, deepcopy(hold.get("subscribe")), held, None, rejected, last_failure)
+        connect._serve(incoming)
+        return connect
 
     return make
 

@@ -1,15 +1,16 @@
 """
-Test doubles for the `Hold` and `Message` passed to handlers and callbacks, for tests without a node.
+Test doubles for the `Hold`, `Message` and `Connect` passed to the application, for tests without a node.
 
-They need no event loop and record the calls made on them. The `pydrm_hold` and `pydrm_message` fixtures create them.
+They need no event loop and record the calls made on them. The pytest fixtures create them.
 """
 
 from __future__ import annotations
 
 import asyncio
 import functools
-from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from collections import deque
+from collections.abc import Callable, Coroutine, Iterable
+from typing import Any, TypeVar, cast
 
 from multidict import CIMultiDict, CIMultiDictProxy
 
@@ -25,9 +26,11 @@ from pydrm.core.state.records.assignments import AssignmentKey, Condition
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import Fenced, HandlerError
 from pydrm.handlers.blocking.hold import BlockingHold, BlockingMessage
+from pydrm.handlers.http.connect_hook import BlockingConnect, Connect
+from pydrm.handlers.websocket.login import Login
 from pydrm.system.clock import SystemClock
 
-__all__ = ["RecordedHold", "RecordedMessage"]
+__all__ = ["RecordedConnect", "RecordedHold", "RecordedMessage"]
 
 T = TypeVar("T")
 
@@ -131,10 +134,32 @@ class RecordedMessage(Message):
         return BlockingMessage(self, self.hold.blocking())
 
 
-def recorded_message(data: Any, hold: RecordedHold) -> RecordedMessage:
-    """Return a message of the class that the resource's kind delivers, with attributes from the resource's fields."""
+class RecordedConnect(Connect):
+    """A `Connect` whose socket receives prepared messages. What it sends is recorded on `hold`."""
+
+    hold: RecordedHold
+
+    def blocking(self) -> BlockingConnect:
+        """Return this object as a plain `def` hook gets it. Don't call this on an event loop."""
+        return cast("BlockingConnect", _BlockingView(self))
+
+    def _serve(self, incoming: Iterable[Any]) -> None:
+        connection = self.hold._current = _RecordedConnection(self.hold, incoming, self)
+
+        async def dial() -> Any:
+            return connection
+
+        if self.resource.kind != "http_stream":
+            self._open = Login(self, dial, float("inf"), decodes=False).open
+
+
+def recorded_message(data: Any, hold: RecordedHold, **attributes: Any) -> RecordedMessage:
+    """Return a message of the class that the resource's kind delivers, with *attributes* or the resource's fields."""
     name, defaults = _MESSAGES.get(hold.resource.kind, ("", {}))
     values: dict[str, Any] = {key: hold.resource.fields.get(key, default) for key, default in defaults.items()}
+    if unknown := sorted(attributes.keys() - defaults.keys()):
+        raise TypeError(f"{unknown[0]}= cannot be combined with hold=; pass it when you create the hold")
+    values |= attributes
     if "event_id" in values:
         values["id"] = values.pop("event_id")
     if "headers" in values:
@@ -149,17 +174,54 @@ def _recorded_class(name: str) -> type[RecordedMessage]:
 
 
 class _RecordedConnection:
-    """The connection on which a recorded message arrived."""
+    """The connection on which a hook logs in, and on which recorded messages arrive."""
 
-    def __init__(self, hold: RecordedHold) -> None:
-        self.state: dict[str, Any] | None = None
+    text_pongs = None
+
+    def __init__(self, hold: RecordedHold, incoming: Iterable[Any] = (), connect: Connect | None = None) -> None:
         self._hold = hold
+        self._incoming = deque(incoming)
+        # A hook may replace its state, so that is always read from here.
+        self._connect = connect or Connect("", {}, None, hold)
+
+    @property
+    def state(self) -> dict[str, Any] | None:
+        return self._connect.state
+
+    @state.setter
+    def state(self, state: dict[str, Any] | None) -> None:
+        self._connect.state = state or {}
+
+    async def recv(self) -> Any:
+        if not self._incoming:
+            raise TimeoutError("the hook waits for another message; add one to incoming=[...]")
+        if isinstance(message := self._incoming.popleft(), Exception):
+            raise message
+        return message
+
+    async def send(self, data: str | bytes) -> None:
+        self._hold.sent.append(data)
 
     def reconnect(self, why: str) -> None:
         self._hold.reconnect(why)
 
     def fail(self, error: HandlerError) -> None:
         self._hold.failures.append(error)
+
+
+class _BlockingView:
+    """Forwards to a `RecordedConnect`, but has a blocking hold."""
+
+    open = Connect.open
+
+    def __init__(self, connect: RecordedConnect) -> None:
+        vars(self).update(_connect=connect, hold=connect.hold.blocking())
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._connect, name)
+
+    def __setattr__(self, name: str, value: object) -> None:
+        setattr(self._connect, name, value)
 
 
 class _DirectHold(BlockingHold):

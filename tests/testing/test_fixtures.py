@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable
 import pytest
 
 import pydrm
-from pydrm import Client, Connect, Fenced, Hold, Message, Resource, ResourceManager
+from pydrm import Client, Connect, Failure, Fenced, Hold, Message, Permanent, Resource, ResourceManager
 from pydrm.testing.background import NodeFactory
 from pydrm.testing.fixtures import pydrm_client, pydrm_connect, pydrm_hold, pydrm_message, pydrm_node
 from pydrm.testing.ports import Ports
@@ -82,6 +82,53 @@ def test_a_node_in_memory_opens_what_a_test_adds(pydrm_node: Callable[..., Resou
     assert opened.wait(PATIENCE_S)
     assert drm.holds("r1")
     assert pydrm_node().status()["cluster"] == "test"
+
+
+def test_connect_can_follow_a_rejection(pydrm_connect):
+    connect = pydrm_connect(rejected=True, last_failure=Failure(close_code=4004))
+
+    assert (connect.rejected, connect.last_failure) == (True, Failure(close_code=4004))
+
+
+def test_fixtures_play_a_login_and_later_messages(pydrm_connect, pydrm_message):
+    connect, error = pydrm_connect(incoming=[{"session": 7}, ConnectionResetError()]), Permanent("revoked")
+
+    async def log_in():
+        socket = await connect.open()
+        connect.state = await socket.receive()
+        await socket.send({"op": "auth"})
+        with pytest.raises(ConnectionResetError):
+            await socket.receive()
+        with pytest.raises(TimeoutError, match="add one to incoming"):
+            await socket.receive()
+
+    asyncio.run(log_in())
+    message = pydrm_message("revoked", hold=connect.hold)
+    message.blocking().fail(error)
+
+    assert (message.state, connect.hold.sent, connect.hold.failures) == ({"session": 7}, ['{"op":"auth"}'], [error])
+    assert pydrm_message("on another connection").state == {}
+
+
+def test_plain_function_can_log_in_to_a_recorded_connect(pydrm_connect):
+    connect = pydrm_connect(incoming=["hello"])
+    blocking = connect.blocking()
+
+    blocking.url = "wss://example.com/ticket"
+    socket = blocking.open()
+    socket.send(socket.receive())
+
+    assert (connect.url, connect.hold.sent) == ("wss://example.com/ticket", ["hello"])
+
+
+def test_stream_shares_its_hold_but_has_no_socket(pydrm_connect, pydrm_message):
+    connect = pydrm_connect(kind="http_stream")
+
+    assert pydrm_message("data", hold=connect.hold, event="trade").event == "trade"
+    with pytest.raises(TypeError, match="token= cannot be combined with hold="):
+        pydrm_message("data", hold=connect.hold, token=7)
+    with pytest.raises(RuntimeError, match="only works for a websocket"):
+        connect.open()
 
 
 def test_a_hook_can_be_called_with_a_connect(pydrm_connect: Callable[..., Connect]):

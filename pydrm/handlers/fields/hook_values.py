@@ -10,9 +10,10 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
+from contextlib import asynccontextmanager
 from math import inf
-from typing import TypeVar
+from typing import Generic, TypeVar
 from urllib.parse import unquote, urlsplit
 
 import attrs
@@ -57,36 +58,56 @@ def checked_max_age(value: object) -> float | None:
     return value
 
 
-async def run_connect_hook(
-    hook: HookRun, connect: Connect, secrets: Secrets, timeout_s: float, apply: Callable[[Connect], T], is_repeat: bool
-) -> tuple[T, Secrets]:
+class ConnectValues(Generic[T]):
     """
-    Let *hook* change *connect*. Always call `hook.leave` afterwards.
+    What *hook* sets on *connect*, which the hold redacts from now on. Create it before the hook runs.
 
-    Return the result of *apply*, and *secrets* extended by the values that the hook set. The hold redacts them too.
-    During a release, this function only waits to be cancelled.
-
-    Raises:
-        HandlerError: The hook or *apply* failed, or a cooldown began meanwhile.
-        Repositioned: The hook has changed the position. It isn't raised again for the call that *is_repeat*.
+    Args:
+        apply: Validates the values, and returns the configuration of the connection.
+        is_repeat: Whether the hook is being called again after `Repositioned`.
     """
-    hold = connect.hold
-    connect.last_failure, position = last_failure_of(hold), hold.last_checkpoint
-    known = (*connect.headers.values(), *connect.subscribe)
-    secrets = HookSecrets.of(secrets, "on_connect", lambda: (connect.url, [connect.headers, connect.subscribe]), known)
-    hold.redact_with("on_connect", secrets.redact)
-    with secrets.redacted():
-        try:
-            await hook.enter(connect, timeout_s)
-        except Releasing:
-            await asyncio.Event().wait()
-        if hold._position is not None and not is_repeat:
-            before, after = (checkpoint_text(hold.resource, one) for one in (position, hold.last_checkpoint))
+
+    def __init__(
+        self, hook: HookRun, connect: Connect, secrets: Secrets, apply: Callable[[Connect], T], is_repeat: bool
+    ) -> None:
+        hold = self._hold = connect.hold
+        self._hook = hook
+        self._connect = connect
+        self._apply = apply
+        self._is_repeat = is_repeat
+        self._position = hold.last_checkpoint
+        connect.last_failure = last_failure_of(hold)
+        known = (*connect.headers.values(), *connect.subscribe)
+        self._secrets = HookSecrets.of(
+            secrets, "on_connect", lambda: (connect.url, [connect.headers, connect.subscribe, connect._sent]), known
+        )
+        hold.redact_with("on_connect", self._secrets.redact)
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        """Run the hook in this block. It redacts a HandlerError, and after Releasing it waits to be cancelled."""
+        with self._secrets.redacted():
+            try:
+                yield
+            except Releasing:
+                await asyncio.Event().wait()
+
+    def applied(self) -> T:
+        """
+        Return the result of *apply*. Call this right before connecting.
+
+        Raises:
+            Temporary: A value is invalid, or a cooldown began while the hook ran.
+            Repositioned: The hook has changed the position, unless this call of it is a repeat.
+        """
+        hold = self._hold
+        if hold._position is not None and not self._is_repeat:
+            before, after = (checkpoint_text(hold.resource, one) for one in (self._position, hold.last_checkpoint))
             if before != after:
                 raise Repositioned
-        applied = apply(connect)
-    hook.check_cooldown()
-    return applied, secrets
+        applied = self._apply(self._connect)
+        self._hook.check_cooldown()
+        return applied
 
 
 @attrs.frozen(repr=False, kw_only=True)
