@@ -14,7 +14,7 @@ from pydrm.config import Config
 from tests.docs.pages import ROOT, Block, blocks
 
 # Their code is a program: see test_readme.py, tests/simulation/test_docs.py, test_guides.py,
-# test_commands.py and tests/acceptance/test_sdks.py. test_recipes.py runs each recipe.
+# test_commands.py and tests/acceptance/test_sdks.py. test_recipes.py and test_logins.py run each recipe.
 PROGRAMS = {
     "README.md",
     "docs/testing-your-handlers.md",
@@ -22,6 +22,7 @@ PROGRAMS = {
     "docs/recipes.md",
     "docs/several-clusters.md",
     "docs/sync-from-your-database.md",
+    "docs/websocket-logins.md",
     "docs/wrap-an-sdk.md",
 }
 PAGES = sorted({block.page for block in blocks("python")} - PROGRAMS)

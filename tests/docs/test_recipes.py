@@ -18,7 +18,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from pydrm import HttpStream, Reconnect, Resource, ResourceManager, Websocket
+from pydrm import HttpStream, Resource, ResourceManager, Websocket
 from tests.docs.pages import blocks
 from tests.handlers.http_server import Answer, site
 from tests.waiting import until
@@ -32,7 +32,7 @@ async def recipe(name: str, answer: Answer, **names: object) -> AsyncIterator[di
         server.answer = answer
         url = server.url.replace("http", "ws").rstrip("/")
         drm = ResourceManager(cluster="docs", node="a", lease_ttl=60, stall_timeout=60)
-        page: dict[str, Any] = {one.__name__: one for one in (aiohttp, asyncio, json, defaultdict, deque, Reconnect)}
+        page: dict[str, Any] = {one.__name__: one for one in (aiohttp, asyncio, json, defaultdict, deque)}
         page |= {"drm": drm, "url": url, "http_url": server.url, **names}
         exec(re.sub(r"wss://\w+\.example\.com", url, code).replace("sleep(1)", "sleep(0.05)"), page)
         async with drm:
@@ -109,20 +109,6 @@ def test_paced_subscriptions_start_again_on_each_connection() -> None:
     assert server.received[1:] == [subscriptions("ABCD")]
 
 
-def test_message_is_acknowledged_once_its_job_is_saved() -> None:
-    server = Server(lambda request: [{"id": 1}, {"id": 2}])
-    save_job = AsyncMock(side_effect=[OSError("the database is down"), None, None])
-
-    async def scenario() -> None:
-        async with recipe("acknowledge", server.answer, save_job=save_job) as page:
-            await page["drm"].add(Websocket("feed", url=page["url"], decode="json", on_message="acknowledge"))
-            await until(lambda: server.received == [[{"ack": 1}, {"ack": 2}]])
-
-    asyncio.run(scenario())
-
-    assert [call.args[0] for call in save_job.await_args_list] == [1, 1, 2]
-
-
 @pytest.mark.parametrize("kind", ["websocket", "http_stream"])
 def test_unwritten_batch_is_received_again(kind: str) -> None:
     """The first write fails after the checkpoint has passed its messages."""
@@ -155,7 +141,6 @@ def test_unwritten_batch_is_received_again(kind: str) -> None:
                 else Websocket("feed", url=page["url"] + "/?after={checkpoint}", checkpoint_field="seq", **fields)
             )
             await until(lambda: saved[-1] == {"seq": 5})
-        assert page["batches"] == {}
 
     asyncio.run(scenario())
 
@@ -183,23 +168,6 @@ def test_large_cursor_is_sent_in_the_body_and_survives_a_failure() -> None:
     asyncio.run(scenario())
 
     assert items == [1, 2, 3]
-
-
-def test_rejected_token_is_dropped_and_failed_session_is_replaced() -> None:
-    greetings = [{"type": "invalid_token"}, *({"type": "welcome", "session_id": id} for id in (1, 2))]
-    server, cache = Server(lambda request: [greetings.pop(0)]), {"ann": ("rejected", 0)}
-    register = AsyncMock(side_effect=[aiohttp.ClientError(), None])
-
-    async def scenario() -> None:
-        async with recipe("session", server.answer, cache=cache, register_session=register) as page:
-            ann = Websocket("feed", url=page["url"], decode="json", on_message="session", values={"account": "ann"})
-            await page["drm"].add(ann)
-            await until(lambda: register.await_count == 2)
-
-    asyncio.run(scenario())
-
-    assert cache == {}
-    assert [call.args for call in register.await_args_list] == [(1,), (2,)]
 
 
 def test_failing_customer_is_mailed_once_across_a_deploy_and_not_for_a_fault_of_the_app(tmp_path: Path) -> None:

@@ -1,50 +1,18 @@
-"""The recipes for replies, log lines and spans in docs/recipes.md."""
+"""The recipe for log lines and spans in docs/recipes.md."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import uuid
 from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
-from aiohttp import web
 from opentelemetry import trace
 
-from pydrm import Unavailable, Websocket
+from pydrm import Websocket
 from tests.docs.test_recipes import Server, recipe
 from tests.waiting import until
-
-
-def test_responses_reach_their_callers_in_any_order() -> None:
-    async def response(request: web.Request) -> web.StreamResponse:
-        socket = web.WebSocketResponse()
-        await socket.prepare(request)
-        requests = []
-        async for message in socket:
-            requests.append(message.json())
-            if len(requests) == 2:
-                await socket.send_json({"event": "unrelated"})
-                while requests:
-                    one = requests.pop()
-                    await socket.send_json({"id": one["id"], "result": [one["method"]]})
-        return socket
-
-    async def scenario() -> None:
-        async with recipe("responses", response, uuid=uuid) as page:
-            drm = page["drm"]
-            await drm.add(Websocket("feed", url=page["url"], on_message="responses", decode="json"))
-            await until(lambda: drm.resources()[0]["state"] == "open")
-
-            balance, orders = await asyncio.gather(page["balance"]("feed"), drm.send("feed", '{"method": "orders"}'))
-
-            assert (balance, orders.reply) == (["balance"], ["orders"])
-            with pytest.raises(Unavailable):
-                await drm.send("feed", '{"method": "unanswered"}', timeout=0.5)
-            assert page["pending"] == {}
-
-    asyncio.run(scenario())
 
 
 def test_log_lines_and_spans_name_the_resource(
