@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
 from pydrm.client.failover import Nodes
+from pydrm.core.protocol_history import Since
+from pydrm.core.state.records.requirements import GUARD_NEEDS_UPGRADE, has_address_guard
 from pydrm.core.state.records.resource import Json, Resource, flatten
 from pydrm.errors import ClusterRefused, DrmError, InvalidResource
 from pydrm.results import AssignmentView
@@ -19,6 +22,8 @@ logger = get_logger("pydrm.client")
 # Size limits for one request, which a node parses in a few tens of milliseconds.
 PART_MAX = 2000
 PART_BYTES_MAX = 1024 * 1024
+
+_UPGRADE_POLL_S = 0.25
 
 Resources = Iterable[Resource | Iterable[Resource]]
 
@@ -33,6 +38,8 @@ def add_in_parts(
 ) -> list[dict[str, Any]]:
     """Send *resources* to *path* after a node has validated all of them, and return the responses."""
     parts = list(_parts(resources))
+    if any(has_address_guard(str(one["kind"]), one) for part in parts for one in part):
+        _require_address_guard(nodes, timeout)
     count = sum(map(len, parts))
     report = on_progress if on_progress is not None and len(parts) > 1 else _report_nothing
     if len(parts) > 1:
@@ -66,6 +73,16 @@ def compare_in_parts(nodes: Nodes, resources: Resources, timeout: Timeout) -> di
         message = "the node runs an older version, which cannot compare; use an upgraded node"
         raise ClusterRefused(message, reason=error.reason) from error
     return differing
+
+
+def _require_address_guard(nodes: Nodes, timeout: Timeout) -> None:
+    """Raise ClusterRefused if the request could reach an older node, which would accept the field and ignore it."""
+    deadline = time.monotonic() + nodes.seconds_of(timeout)
+    while (protocol := nodes.get("/v1/status").get("protocol", {})).get("in_force", 0) < Since.ADDRESS_GUARD:
+        # A new cluster activates the newest protocol as soon as its last voter has joined.
+        if protocol.get("newest", 0) < Since.ADDRESS_GUARD or time.monotonic() >= deadline:
+            raise ClusterRefused(GUARD_NEEDS_UPGRADE, reason="unsupported")
+        time.sleep(_UPGRADE_POLL_S)
 
 
 def _report_nothing(action_label: str, done: int) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Literal, Unpack
 
 from pydrm.kinds.described import CommonFields, DescribedResource, Payload
@@ -33,6 +33,8 @@ class HttpPoll(DescribedResource):
         trust_first_page: Whether every change of the list also changes its first page. If so, the other pages are only
             requested after it has changed. Default: False.
         follow_redirects: Whether to follow redirects; credentials are not sent to another origin. Default: False.
+        address_guard: For URLs from customers: `True` allows only public addresses, and a list such as
+            `["10.1.0.0/16"]` also allows those networks. Default: False.
         tls_ca: A PEM file of the CAs to trust instead of the system's; an absolute path on the holder.
         tls_cert, tls_key: The PEM files of a client certificate and its key; absolute paths on the holder.
         proxy: A proxy URL template, or "env" to use the proxy environment variables. Default: none.
@@ -64,6 +66,7 @@ class HttpPoll(DescribedResource):
         max_pages: int | None = None,
         trust_first_page: bool | None = None,
         follow_redirects: bool | None = None,
+        address_guard: bool | Sequence[str] | None = None,
         tls_ca: str | None = None,
         tls_cert: str | None = None,
         tls_key: str | None = None,

@@ -13,7 +13,7 @@ class Websocket(DescribedResource):
     A WebSocket connection that one node keeps open.
 
     Args:
-        url: `ws://` or `wss://`; a template. Redirects are not followed.
+        url: `ws://` or `wss://`; a template.
         headers: Additional headers for the handshake request; values are templates.
         subprotocols: Subprotocols to offer, in order of preference, before any in a `Sec-WebSocket-Protocol` header.
             The server may choose none.
@@ -46,6 +46,9 @@ class Websocket(DescribedResource):
         open_timeout: Timeout for connecting and subscribing, in seconds. If the host has several addresses, another is
             tried in parallel every 0.25 s. Default: 10.
         compression: "deflate" offers permessage-deflate. Default: "off".
+        follow_redirects: Whether to follow redirects; credentials are not sent to another origin. Default: False.
+        address_guard: For URLs from customers: `True` allows only public addresses, and a list such as
+            `["10.1.0.0/16"]` also allows those networks. Default: False.
         tls_ca: A PEM file of the CAs to trust instead of the system's; an absolute path on the holder.
         tls_cert, tls_key: The PEM files of a client certificate and its key; absolute paths on the holder.
         proxy: A proxy URL template, or "env" to use the proxy environment variables. Default: none.
@@ -82,6 +85,8 @@ class Websocket(DescribedResource):
         text_pongs: Mapping[str, str] | None = None,
         open_timeout: float | None = None,
         compression: Literal["off", "deflate"] | None = None,
+        follow_redirects: bool | None = None,
+        address_guard: bool | Sequence[str] | None = None,
         tls_ca: str | None = None,
         tls_cert: str | None = None,
         tls_key: str | None = None,

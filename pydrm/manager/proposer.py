@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 
 from pydrm.agent.reports.rejection import error_of
 from pydrm.core.commands.request import Command
-from pydrm.core.commands.resources import AddResources
+from pydrm.core.commands.resources import AddConfigured, AddResources
 from pydrm.core.commands.settings import RaiseProtocol
-from pydrm.core.decide.protocol import PROTOCOL, upgrade_target
+from pydrm.core.decide.protocol import PROTOCOL, protocol_active, upgrade_target
 from pydrm.core.decide.settings import decide_raise_protocol
+from pydrm.core.protocol_history import Since
 from pydrm.core.state.records.definitions import APPLIED, Definition
+from pydrm.core.state.records.requirements import GUARD_NEEDS_UPGRADE
 from pydrm.core.state.records.resource import Resource
 from pydrm.core.state.responses import CommandResponse, Done, Reason, Rejected
 from pydrm.core.state.state import State
 from pydrm.errors import ClusterRefused, Unavailable
+from pydrm.handlers.fields.address_guard import awaits_upgrade
 from pydrm.manager.definitions import PART_DEFINITIONS_MAX, checked_id, parts
 from pydrm.manager.lifecycle.node import RunningNode
 from pydrm.sources.diff import kept_definition
@@ -44,6 +47,8 @@ class Proposer:
 
     async def propose(self, command: Command, timeout: float) -> Done:
         deadline = self._clock.now() + timeout
+        if isinstance(command, (AddResources, AddConfigured)):
+            await self._check_guards(command.definitions, deadline)
         while True:
             node = self._running()
             try:
@@ -62,7 +67,7 @@ class Proposer:
                 raise error_of(response)
             await self._clock.sleep(_RETRY_S)
 
-    async def add(self, definitions: Iterable[Definition], timeout: float, *, if_absent: bool = False) -> None:
+    async def add(self, definitions: Sequence[Definition], timeout: float, *, if_absent: bool = False) -> None:
         """
         Add resources in as few commands as possible. Each command is atomic.
 
@@ -72,6 +77,7 @@ class Proposer:
         deadline = self._clock.now() + timeout
         # An app may register a handler and use it immediately, so advertise this node's kinds first.
         await self._running().describing.catch_up(timeout)
+        await self._check_guards(definitions, deadline)
         for part in parts(definitions):
             if not if_absent:
                 _warn_about_takeover(part, self._running().engine.state)
@@ -119,6 +125,17 @@ class Proposer:
         settings = node.engine.state.settings
         assert settings is not None
         return settings.protocol
+
+    async def _check_guards(self, definitions: Sequence[Definition], deadline: float) -> None:
+        """Reject *definitions* if an older node could hold one without its address guard. A new cluster gets time."""
+        node = self._running()
+        if protocol_active(node.engine.state.settings, Since.ADDRESS_GUARD):
+            return
+        for definition in definitions:
+            while awaits_upgrade(definition, node.engine.state):
+                if not node.supervisor.upgrade_wait.is_over or self._clock.now() >= deadline:
+                    raise error_of(Rejected(Reason.UNSUPPORTED, f"resource {definition.id!r}: {GUARD_NEEDS_UPGRADE}"))
+                await self._clock.sleep(_RETRY_S)
 
 
 def _warn_about_takeover(definitions: Sequence[Definition], state: State) -> None:

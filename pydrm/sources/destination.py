@@ -9,6 +9,7 @@ Checks whether an entry of a list changes where the secrets in `defaults` are se
     Rule 4.  A hook supplies credentials, so it counts as a secret, and an entry must not name one itself. Where 0.1.0
              accepted the entry, it only gets a warning: for websockets, and if the field may be the app's own data.
     Rule 5.  Rules 3 and 4 only apply to built-in kinds. An app's own kind may use their fields for anything.
+    Rule 6.  An entry of a built-in kind must not change or evade an `address_guard` in `defaults`.
 """
 
 from __future__ import annotations
@@ -82,6 +83,22 @@ def check_client_key(resource: Resource, defaults: Mapping[str, Json]) -> None:
     given = (defaults.get("tls_key"), in_query.get("ssl_keyfile", in_query.get("ssl_certfile")))
     if _client_key(resource) not in ("", *given):
         raise InvalidResource("refers to a secret, which requires allow_secrets", resource=resource.id, field="tls_key")
+
+
+def check_address_guard(resource: Resource, defaults: Mapping[str, Json]) -> None:
+    """Raise InvalidResource if *resource* breaks rule 6."""
+    if (guard := defaults.get("address_guard")) is None or guard is False:
+        return
+    # The address of a proxy is not checked.
+    for field in ("address_guard", "proxy", "kind"):
+        if field == "kind":
+            is_kept = has_field(resource.kind, "address_guard")
+        else:
+            # The invalid value 0 is a guard, although it equals False.
+            is_kept = repr(resource.get(field)) == repr(defaults.get(field))
+        if not is_kept:
+            message = "would bypass the address_guard in `defaults`, which requires allow_secrets"
+            raise InvalidResource(message, resource=resource.id, field=field)
 
 
 def _changed_server(resource: Resource, defaults: Mapping[str, Json]) -> str:

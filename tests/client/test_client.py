@@ -316,3 +316,14 @@ def test_rejected_change_is_not_sent_outside_the_path_of_a_proxy(
         Client(url + "/drm", token_file=token).add(R1)
 
     assert prefixes == {"/drm"}
+
+
+@pytest.mark.parametrize(("active", "newest"), [(5, 5), (5, 6), (6, 6)])
+def test_guarded_resource_is_only_sent_to_an_upgraded_cluster(active: int, newest: int) -> None:
+    manager = FakeManager()
+    status = manager.status() | {"protocol": {"in_force": active, "newest": newest}}
+    manager.status = lambda: status
+    with served(manager) as url, contextlib.suppress(ClusterRefused):
+        Client(url).add(Resource.from_dict(R1.to_dict() | {"address_guard": True}), timeout=0.1 if active < 6 else 10)
+
+    assert [*manager.kept] == (["r1"] if active == 6 else [])

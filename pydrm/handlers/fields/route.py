@@ -15,6 +15,7 @@ import attrs
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.core.state.records.resource import Json, Resource
+from pydrm.handlers.fields.address_guard import AddressGuard
 from pydrm.handlers.fields.reader import FieldReader, InvalidField, Read, Values, read_held
 from pydrm.handlers.fields.secrets import Secrets, is_reference
 from pydrm.handlers.fields.table import Field, lenient
@@ -77,17 +78,22 @@ class Route:
     Attributes:
         tls_ca: A PEM file with the CAs to trust; if empty, the system CAs are used.
         tls_cert, tls_key: The PEM files of a client certificate and its key. Both are set, or neither.
+        guard: Checks each address of a server before connecting, even through a proxy. The proxy itself is trusted.
     """
 
     proxy: ProxySetting = attrs.field(default=None, repr=False)
     tls_ca: str = ""
     tls_cert: str = ""
     tls_key: str = ""
+    guard: AddressGuard | None = None
 
     @property
     def tls_files(self) -> dict[str, str]:
         """The arguments for `TlsContexts.of`."""
         return {"tls_ca": self.tls_ca, "tls_cert": self.tls_cert, "tls_key": self.tls_key}
+
+    def guarded(self, guard: AddressGuard | None) -> Route:
+        return self if guard is None else attrs.evolve(self, guard=guard)
 
     @classmethod
     def read(cls, read: FieldReader, names: Collection[str] = ROUTE_FIELDS) -> Route:

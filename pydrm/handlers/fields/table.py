@@ -57,12 +57,14 @@ class Field:
         lenient: The resources in which an invalid value is ignored instead of rejected.
         check: Validates a field that depends on secrets or on other fields, which a field that is not strict cannot
             otherwise do. `FieldTable.read` omits such a field: the handler reads it if it `applies`.
+        fallback: What applies instead of an invalid value, if that is not the default.
     """
 
     read: Read[Any]
     attribute: str = ""
     lenient: Literal["never", "plain", "always"] = "plain"
     check: Callable[[Resource], object] | None = None
+    fallback: str = ""
 
     def applies(self, resource: Resource, name: str) -> bool:
         """Return whether *resource* sets this field to a valid value that no template uses."""
@@ -140,7 +142,8 @@ class FieldTable:
             if name in self.lenient:
                 if _is_option(resource, name) and (problem := self.rows[name].problem(resource, name)):
                     reason = re.sub("^must be ", "expected ", problem.removesuffix(f", not {value!r}"))
-                    yield f"ignoring {name}={value!r}: {reason}"
+                    fallback = self.rows[name].fallback
+                    yield f"ignoring {name}={value!r}: {reason}" + (fallback and f"; {fallback}")
             elif name in foreign:
                 if not is_in_template(resource, name):
                     yield f"{name!r} is a field of {foreign[name]} and not of {resource.kind}, which ignores it"

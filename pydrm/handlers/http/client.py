@@ -90,9 +90,6 @@ DNS_CACHE_MAX = 1000
 # A longer line or header makes a response malformed. aiohttp's own limit, 8,190 bytes, is below what some servers send.
 HEADER_BYTES_MAX = 64 * 1024
 
-# Returns the reason why an address is forbidden, or "".
-AddressCheck = Callable[[str], str]
-
 
 @attrs.define
 class _RequestState:
@@ -149,9 +146,7 @@ class HttpClient:
     Args:
         owner: The hold that owns this client; its connections are aborted when the hold ends. If None, connections are
             shared by several holds and aborted when the node's lease expires.
-        route: The proxy and trusted CAs for all requests.
-        check: Called with each address of a server before connecting, even through a proxy. The addresses of the proxy
-            itself are not checked.
+        route: The proxy, trusted CAs and address guard for all requests.
         keepalive_s: How long an idle connection stays open; None disables connection reuse.
         decompress: Whether to decompress bodies according to Content-Encoding.
 
@@ -164,13 +159,11 @@ class HttpClient:
         *,
         owner: Hold | None = None,
         route: Route = DIRECT,
-        check: AddressCheck | None = None,
         keepalive_s: float | None = KEEPALIVE_S,
         decompress: bool = True,
     ) -> None:
         self._owner = owner
         self.route = route
-        self._check = check
         self._unpacks = decompress
         self._names: dict[tuple[str, int], tuple[float, list[Address]]] = {}
         keeping: dict[str, Any] = {"force_close": True} if keepalive_s is None else {"keepalive_timeout": keepalive_s}
@@ -339,7 +332,7 @@ class HttpClient:
         proxy = sending.proxy
         if proxy is None:
             return await connect_to(hold, make, target, timeout_s=timeout_s, shared=shared, look_up=self._look_up)
-        if self._check is not None:
+        if self.route.guard is not None:
             await self._look_up(target.host, target.port)
         if _forwards(proxy, url):
             return await connect_to_proxy(hold, make, proxy, timeout_s=timeout_s, shared=shared)
@@ -352,14 +345,13 @@ class HttpClient:
         if until_s > now_s:
             return addresses
         addresses = await resolve(host, port)
-        if self._check is None:
+        if self.route.guard is None:
             if len(self._names) >= DNS_CACHE_MAX:
                 self._names.clear()
             self._names[host, port] = (now_s + DNS_CACHE_TTL_S, addresses)
             return addresses
         # Not cached, so that the connection uses exactly the addresses that were checked.
-        for problem in filter(None, map(self._check, map(numeric_host, addresses))):
-            raise OSError(f"{host}: {problem}")
+        self.route.guard.check(host, map(numeric_host, addresses))
         return addresses
 
 

@@ -4,7 +4,7 @@ Follows HTTP redirects (RFC 9110, section 15.4) for the kinds that allow them.
     Rule 1.  Credentials never reach another origin, which is the scheme, host and port. Any header may be a credential,
              so only those in `_PUBLIC_HEADERS` are sent there, and to all later hops. A request with a body
              or a client certificate is not redirected there.
-    Rule 2.  A redirect from https to http is not followed.
+    Rule 2.  A redirect from https to http, or from wss to ws, is not followed.
     Rule 3.  After 301, 302 and 303, a POST becomes a GET, as in browsers. 307 and 308 repeat the request.
     Rule 4.  Redirects are not remembered, even permanent ones. The definition says where the resource is.
     Rule 5.  Validators are sent only to the URL that supplied them, because they say nothing about another object.
@@ -32,6 +32,8 @@ _STATUSES = (301, 302, 303, 307, 308)
 _PUBLIC_HEADERS = frozenset(
     {"accept", "accept-encoding", "accept-language", "cache-control", "last-event-id", "user-agent"}
 )
+_WS = re.compile(r"^ws(?=s?:)", re.IGNORECASE)
+_HTTP = re.compile(r"^http(?=s?:)", re.IGNORECASE)
 _DELETES_COOKIE = re.compile(r";\s*max-age\s*=\s*(?:-\d+|0+)\s*(?:;|$)", re.IGNORECASE)
 
 R = TypeVar("R", bound=ResponseHead)
@@ -39,12 +41,18 @@ R = TypeVar("R", bound=ResponseHead)
 
 @attrs.frozen(repr=False)
 class Request:
-    """An HTTP request. Any part of it may contain a secret."""
+    """
+    An HTTP request. Any part of it may contain a secret.
+
+    Attributes:
+        has_messages: Whether it opens a websocket whose messages count as its body.
+    """
 
     method: str
     url: str
     headers: Mapping[str, str]
     body: bytes | None = None
+    has_messages: bool = False
 
 
 async def follow_redirects(
@@ -103,25 +111,28 @@ def redirected(request: Request, response: ResponseHead, *, has_certificate: boo
             f"HTTP status {response.status}, a redirect to {target}, which is not followed: {why}", sent=True
         )
 
+    plain, secure = ("ws", "wss") if _WS.match(request.url) else ("http", "https")
     try:
-        url = as_sent(linked_url(request.url, response.headers["Location"]))
-        parts = checked_url(url, ("http", "https"), shown="")
+        url = as_sent(_location(request.url, response))
+        parts = checked_url(url, (plain, secure), shown="")
         origin = server_of(as_sent(request.url))
     except (InvalidField, ValueError):
-        raise not_followed("it is not a valid http:// or https:// URL") from None
+        raise not_followed(f"it is not a valid {plain}:// or {secure}:// URL") from None
     if "@" in parts.netloc:
         raise not_followed("it contains a username or password")
-    if (origin[0], parts.scheme) == ("https", "http"):
+    if (origin[0], parts.scheme) == (secure, plain):
         raise not_followed("it is not encrypted")
     method, headers, body = request.method, request.headers, request.body
     if method == "POST" and response.status < 307:
         method, body = "GET", None
         headers = {name: value for name, value in headers.items() if not name.lower().startswith("content-")}
     if server_of(url) != origin:
+        if request.has_messages:
+            raise not_followed("subscribe, unsubscribe or on_connect could send credentials to another origin")
         if body or has_certificate:
             raise not_followed(f"the {'request body' if body else 'client certificate'} is not sent to another origin")
         headers = {name: value for name, value in headers.items() if name.lower() in _PUBLIC_HEADERS}
-    return Request(method, url, headers, body)
+    return Request(method, url, headers, body, request.has_messages)
 
 
 def redirect_note(requested: str, responded: str) -> str:
@@ -135,9 +146,17 @@ def redirect_note(requested: str, responded: str) -> str:
 def target_of(url: str, response: ResponseHead) -> str:
     """Return where *response* redirects a request for *url*, for messages. Its path may still contain a secret."""
     try:
-        return without_query(linked_url(url, response.headers["Location"]))
+        return without_query(_location(url, response))
     except ValueError:
         return "a malformed URL"
+
+
+def _location(url: str, response: ResponseHead) -> str:
+    """Resolve the target of a redirect. For a websocket, servers also write http in place of ws. Raises ValueError."""
+    location = response.headers["Location"]
+    if not _WS.match(url):
+        return linked_url(url, location)
+    return _HTTP.sub("ws", linked_url(_WS.sub("http", url), _WS.sub("http", location)))
 
 
 def _store_cookies(cookies: dict[str, str], response: ResponseHead) -> None:

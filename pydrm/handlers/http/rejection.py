@@ -54,7 +54,6 @@ def failed_request(
 
 def rejection(response: ResponseHead, clock: Clock) -> FailedAttempt:
     """Describe the rejection of a websocket or a stream."""
-    # Omit the redirect target, which may echo secrets from the request.
     redirect = ", a redirect, which is not followed" if 300 <= response.status < 400 else ""
     return failed_response(f"refused with HTTP status {response.status}{redirect}", response, clock)
 

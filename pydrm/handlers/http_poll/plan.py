@@ -12,6 +12,7 @@ import attrs
 
 from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.delivery.decoding import DECODES
+from pydrm.handlers.fields.address_guard import ADDRESS_GUARD
 from pydrm.handlers.fields.reader import (
     FieldReader,
     anything,
@@ -124,5 +125,6 @@ FIELDS = FieldTable(
     on_request=ON_REQUEST,
     follow_redirects=Field(flag),
     trust_first_page=Field(flag),
+    address_guard=ADDRESS_GUARD,
     **LENIENT_ROUTE,
 )

@@ -9,6 +9,7 @@ from __future__ import annotations
 import attrs
 
 from pydrm.errors import Temporary
+from pydrm.handlers.fields.address_guard import ADDRESS_GUARD, AddressGuard
 from pydrm.handlers.fields.checkpoint import PositionPath, in_url_with_checkpoint, position_of
 from pydrm.handlers.fields.hook_values import checked_headers, checked_max_age
 from pydrm.handlers.fields.reader import (
@@ -74,7 +75,8 @@ class StreamPlan:
         if values["position"] is not None and values["decode"] != "json":
             raise read.wrong("checkpoint_field", 'requires decode = "json"')
         has_ids = values["format"] == "sse" and values["position"] is None
-        return cls(request, Route.read(read), read.values["checkpoint"] if has_ids else "", **values)
+        route = Route.read(read).guarded(AddressGuard.of(read.resource))
+        return cls(request, route, read.values["checkpoint"] if has_ids else "", **values)
 
     def changed_by(self, connect: Connect) -> StreamPlan:
         """Return the plan with the values that a hook has set. Raises Temporary if one is invalid."""
@@ -116,5 +118,6 @@ FIELDS = FieldTable(
     queue=strict(whole_number(16, 1, 1_000_000)),
     when_full=strict(choice("wait", "drop_oldest", "disconnect")),
     max_size=strict(whole_number(1024 * 1024, 1, 256 * 1024 * 1024)),
+    address_guard=ADDRESS_GUARD,
     **{name: strict(read) for name, read in ROUTE_FIELDS.items()},
 )

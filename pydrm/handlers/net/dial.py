@@ -15,6 +15,7 @@ from itertools import chain, zip_longest
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.lease.unsent import OwnSocket
+from pydrm.handlers.fields.address_guard import AddressGuard
 from pydrm.system.dns import Address, numeric_host, resolve
 
 # Returns the addresses of a host for a port, as `resolve` does.
@@ -45,6 +46,19 @@ async def dial(
     sock = await connect(partial(hold.guard, shared=shared))
     hold._state.probe = None
     return sock
+
+
+def guarded_look_up(guard: AddressGuard | None) -> LookUp | None:
+    """Return the `look_up` with which `dial` connects to exactly the addresses that *guard* has checked."""
+    if guard is None:
+        return None
+
+    async def look_up(host: str, port: int) -> list[Address]:
+        addresses = await resolve(host, port)
+        guard.check(host, map(numeric_host, addresses))
+        return addresses
+
+    return look_up
 
 
 async def _probe(connect: Callable[[_Guard], Awaitable[socket.socket]]) -> None:

@@ -94,7 +94,7 @@ class RedisAddress:
             database=int(options["db"]),
             username=username,
             password=password,
-            route=attrs.evolve(route, **tls_files(read.resource)),
+            route=attrs.evolve(route, guard=None, **tls_files(read.resource)),
             sentinels=Sentinels(url.servers, url.service, *login) if url.service else None,
             client_name=options.get("client_name", ""),
             connect_timeout_s=float(options.get("socket_connect_timeout", 0)),

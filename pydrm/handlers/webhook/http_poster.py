@@ -15,17 +15,14 @@ import attrs
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.errors import Fenced
+from pydrm.handlers.fields.address_guard import AddressGuard, Network
 from pydrm.handlers.fields.route import Route
 from pydrm.handlers.http.client import HttpClient
 from pydrm.handlers.http.response import RequestFailed
-from pydrm.handlers.webhook.address_guard import Network, address_problem, network_of
 from pydrm.handlers.webhook.poster import Post, Reply
 
 RESPONSE_BYTES_MAX = 64 * 1024
 KEEPALIVE_S = 10.0
-
-# If these networks are allowed, the check is skipped, so a proxy can reach names that this node cannot resolve.
-_ANYWHERE = {network_of("0.0.0.0/0"), network_of("::/0")}
 
 
 @attrs.define
@@ -75,15 +72,8 @@ class HttpPoster:
         key = (post.allowed, post.fresh, post.route)
         pooled = self._clients.get(key)
         if pooled is None:
-            allowed = post.allowed
-
-            def check(address: str) -> str:
-                problem = address_problem(address, allowed)
-                return f"{problem}; see allow" if problem else ""
-
-            keepalive_s = None if post.fresh else KEEPALIVE_S
-            checks = None if _ANYWHERE.issubset(allowed) else check
-            client = HttpClient(route=post.route, check=checks, keepalive_s=keepalive_s, decompress=False)
+            route = post.route.guarded(AddressGuard.allowing(post.allowed, "allow"))
+            client = HttpClient(route=route, keepalive_s=None if post.fresh else KEEPALIVE_S, decompress=False)
             pooled = self._clients[key] = _Pooled(client)
             if self._sweeper is None or self._sweeper.done():
                 # An empty context, because the task outlives the webhook that starts it.

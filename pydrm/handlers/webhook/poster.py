@@ -10,10 +10,10 @@ from typing import Protocol
 import attrs
 
 from pydrm.agent.handles.hold import Hold
+from pydrm.handlers.fields.address_guard import Network
 from pydrm.handlers.fields.route import DIRECT, Route
 from pydrm.handlers.fields.secrets import Secrets
 from pydrm.handlers.http.response import Decompressor
-from pydrm.handlers.webhook.address_guard import Network
 
 EXCERPT_CHARACTERS_MAX = 1000
 

@@ -21,6 +21,7 @@ from pydrm.agent.handles.secret_policy import REFERENCE
 from pydrm.core.state.indexes.topics import pattern_problem
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import Temporary
+from pydrm.handlers.fields.address_guard import Network, address_problem, networks
 from pydrm.handlers.fields.reader import (
     FieldReader,
     InvalidField,
@@ -37,7 +38,6 @@ from pydrm.handlers.fields.secrets import SecretMissing, Secrets, fetch_referenc
 from pydrm.handlers.fields.table import Field, FieldTable, strict
 from pydrm.handlers.fields.template import in_url
 from pydrm.handlers.http.request_hook import ON_REQUEST
-from pydrm.handlers.webhook.address_guard import Network, address_problem, network_of
 
 PATTERNS_MAX = 32
 SECRETS_MAX = 8
@@ -188,17 +188,6 @@ def _check_key(secret: str) -> None:
         raise InvalidField(str(error)) from None
 
 
-def _networks(value: Json, values: Values) -> tuple[Network, ...]:
-    if value is None:
-        return ()
-    if not isinstance(value, list) or not all(isinstance(network, str) for network in value):
-        raise InvalidField('must be a list of networks, such as ["10.1.0.0/16"]')
-    try:
-        return tuple(network_of(str(network)) for network in value)
-    except ValueError as error:
-        raise InvalidField(str(error)) from None
-
-
 def _retry_schedule(value: Json, values: Values) -> tuple[float, ...] | None:
     if value is None:
         return None
@@ -224,7 +213,7 @@ def _headers(value: Json, values: Values) -> dict[str, str]:
 
 
 FIELDS = FieldTable(
-    allow=strict(_networks, "allowed"),
+    allow=strict(networks, "allowed"),
     secrets=strict(_secrets),
     secret=strict(_secret),
     url=strict(_url),

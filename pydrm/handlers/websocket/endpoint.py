@@ -18,6 +18,7 @@ from websockets.exceptions import InvalidURI
 from websockets.uri import WebSocketURI
 
 from pydrm.core.state.records.resource import Json, Resource
+from pydrm.handlers.fields.address_guard import ADDRESS_GUARD, AddressGuard
 from pydrm.handlers.fields.checkpoint import checkpoint_text, in_url_with_checkpoint, position_of
 from pydrm.handlers.fields.reader import (
     FieldReader,
@@ -27,6 +28,7 @@ from pydrm.handlers.fields.reader import (
     callback_name,
     choice,
     duration,
+    flag,
     headers,
     seconds,
     seconds_or_off,
@@ -67,6 +69,7 @@ class Endpoint(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     subscribe: tuple[str | bytes, ...] = ()
     unsubscribe: tuple[str, ...] = ()
     proxy: ProxySetting = None
+    guard: AddressGuard | None = None
 
     def __repr__(self) -> str:
         # The other attributes may contain secrets.
@@ -105,6 +108,7 @@ class Endpoint(msgspec.Struct, frozen=True, gc=False, kw_only=True):
             url=url,
             uri=uri,
             options=_options(read, secure=uri.secure),
+            guard=AddressGuard.of(resource),
             **FIELDS.read(read, [name for name in _TEMPLATES if name in resource.fields]),
         )
 
@@ -235,6 +239,8 @@ FIELDS = FieldTable(
     text_ping_every=lenient(duration(20.0, 300.0), "text_ping_every_s"),
     text_pongs=lenient(text_pongs),
     close_code=Field(close_code),
+    follow_redirects=Field(flag),
+    address_guard=ADDRESS_GUARD,
     **CLIENT_CERTIFICATE,
 )
 

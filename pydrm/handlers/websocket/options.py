@@ -56,6 +56,7 @@ class WebsocketOptions:
     text_ping_every_s: float
     text_pongs: tuple[tuple[str, str], ...]
     close_code: int = 1000
+    follow_redirects: bool = False
 
 
 def subprotocols(value: Json, values: Values) -> tuple[str, ...]:

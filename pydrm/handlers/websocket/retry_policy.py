@@ -10,15 +10,14 @@ from __future__ import annotations
 import re
 from http import HTTPStatus
 
-from websockets.datastructures import Headers
 from websockets.exceptions import ConnectionClosed, InvalidStatus
 from websockets.frames import Close, CloseCode
 
 from pydrm.agent.handles.failure import FailedAttempt
 from pydrm.core.state.records.failures import Scope
 from pydrm.handlers.http.rejection import failed_response, rejection
-from pydrm.handlers.http.response import HttpResponse
 from pydrm.handlers.net.connect import ProxyRefused
+from pydrm.handlers.websocket.transports.redirects import RedirectFailed, response_of
 from pydrm.system.clock import Clock
 
 _RATE_LIMITED = re.compile(
@@ -46,10 +45,10 @@ def failed_attempt(error: Exception, open_timeout_s: float, clock: Clock) -> Fai
             return FailedAttempt(cause, None, int(code), reason, retry_after_s, reached=True, scope=scope)
         case ConnectionClosed():
             return FailedAttempt(f"connection lost: {error}", reached=True, brief="the connection was lost")
-        case InvalidStatus(response=response):
-            # For repeated headers, the first value wins.
-            headers = Headers({name: response.headers.get_all(name)[0] for name in response.headers})
-            return rejection(HttpResponse(response.status_code, headers, b""), clock)
+        case InvalidStatus():
+            return rejection(response_of(error), clock)
+        case RedirectFailed(response=response):
+            return failed_response(str(error), response, clock)
         case ProxyRefused(response=reply):
             return failed_response(f"cannot connect: {error}", reply, clock, by_proxy=True)
         case TimeoutError():

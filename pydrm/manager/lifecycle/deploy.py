@@ -21,6 +21,7 @@ from pydrm.core.state.records.definitions import Definition
 from pydrm.core.state.records.nodes import Incarnation
 from pydrm.engine import definition_of
 from pydrm.errors import DrmError
+from pydrm.handlers.fields.address_guard import awaits_upgrade
 from pydrm.manager.definitions import PART_DEFINITIONS_MAX, parts
 from pydrm.manager.lifecycle.node import RunningNode
 from pydrm.manager.proposer import Proposer
@@ -103,6 +104,8 @@ class Deploy:
         state = self._node.engine.state
         if not protocol_active(state.settings, Since.APPLY_ON_DEPLOY):
             return "protocol 3 is active; see `pydrm upgrade`"
+        if any(awaits_upgrade(definition, state) for definition in self._definitions.values()):
+            return "the cluster is upgraded, which address_guard requires; see `pydrm upgrade`"
         others = ", ".join(disagreeing(state, self._digest))
         if not others and (down := self._awaited()):
             return f"the nodes with another configuration have been down for {ABSENCE_S:g} s: {', '.join(down)}"

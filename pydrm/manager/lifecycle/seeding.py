@@ -8,17 +8,20 @@ warning. With `apply_on_deploy`, `deploy` applies those of resources and sources
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 from msgspec.structs import replace
 
 from pydrm.config.config import Config
 from pydrm.core.decide.protocol import protocol_active, upgrade_target
 from pydrm.core.protocol_history import Since
-from pydrm.core.state.records.definitions import SOURCE_PREFIX
+from pydrm.core.state.records.definitions import SOURCE_PREFIX, Definition
 from pydrm.core.state.records.nodes import NodeState
+from pydrm.core.state.records.requirements import GUARD_NEEDS_UPGRADE
 from pydrm.core.state.records.resource import changed_fields
 from pydrm.core.state.state import State
-from pydrm.errors import Unavailable
+from pydrm.errors import DrmError, Unavailable
+from pydrm.handlers.fields.address_guard import awaits_upgrade
 from pydrm.manager.api.budgets import groups_limited_by, groups_named, has_limits_of
 from pydrm.manager.definitions import DefinitionBuilder
 from pydrm.manager.lifecycle.deploy import Deploy
@@ -34,6 +37,7 @@ logger = get_logger("pydrm.manager.seeding")
 # resources, and then hand over most of them.
 PEERS_TIMEOUT_S = 1.0
 POLL_S = 0.02
+UPGRADE_POLL_S = 1.0
 REQUEST_TIMEOUT_S = 10.0
 
 # How many differences the warning lists.
@@ -78,6 +82,9 @@ async def add_configured(
         await _wait_for_peers(config, node, clock)
         await _wait_for_newest_protocol(node, clock)
         definitions = await builder.definitions(absent)
+        if deferred := {one.id: one for one in definitions if awaits_upgrade(one, node.engine.state)}:
+            definitions = [one for one in definitions if one.id not in deferred]
+            node.agent.spawn(_add_after_upgrade([*deferred.values()], node, proposer, clock), "pydrm seeding")
         while not await _try(proposer.add(definitions, REQUEST_TIMEOUT_S, if_absent=True), running):
             await clock.sleep(POLL_S)
     waits_for = ""
@@ -88,6 +95,18 @@ async def add_configured(
         await deploy.apply_if_due()
         waits_for = deploy.waits_for()
     _warn_about_differences(config, node.engine.state, waits_for)
+
+
+async def _add_after_upgrade(
+    definitions: list[Definition], node: RunningNode, proposer: Proposer, clock: Clock
+) -> None:
+    """Add resources that need the newest protocol. The node's start must not wait, or the upgrade would never end."""
+    ids, extra = _listed([repr(one.id) for one in definitions]), event("config.pending", node=node.name)
+    logger.warning("%s will be added later: %s", ids, GUARD_NEEDS_UPGRADE, extra=extra)
+    while True:
+        await clock.sleep(UPGRADE_POLL_S)
+        with suppress(DrmError):
+            return await proposer.add(definitions, REQUEST_TIMEOUT_S, if_absent=True)
 
 
 def _warn_about_differences(config: Config, state: State, waits_for: str) -> None:

@@ -134,3 +134,11 @@ def test_validators_go_only_to_the_url_that_supplied_them(supplier: str, hop: in
     sent = chain(request, [to("/v1"), to("https://b.example/v1")], supplier and url_digest(supplier))
 
     assert sent == [request.headers if number == hop else {} for number in range(3)]
+
+
+def test_websocket_is_never_redirected_to_an_unencrypted_url() -> None:
+    request = Request("GET", "wss://a.example/", HEADERS)
+
+    assert redirected(request, to("http://a.example/new")) == Request("GET", "wss://a.example/new", HEADERS)
+    with pytest.raises(RequestFailed, match="not encrypted"):
+        redirected(request, to("ws://b.example/"))

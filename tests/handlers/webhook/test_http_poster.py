@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 from aiohttp import web
 
+from pydrm.handlers.fields.address_guard import Network, network_of
 from pydrm.handlers.http import client as http_client
 from pydrm.handlers.http.response import RequestFailed
 from pydrm.handlers.webhook import http_poster
-from pydrm.handlers.webhook.address_guard import Network, network_of
 from pydrm.handlers.webhook.http_poster import HttpPoster
 from pydrm.handlers.webhook.poster import Post
 from tests.handlers.webhook.receiver import Received, Receiver

@@ -289,7 +289,10 @@ def test_a_redirect_is_not_followed() -> None:
             held = Held(Inbox().kind, resource(url))
             await until(lambda: held.handle.condition is Condition.RETRYING)
 
-            assert held.handle.detail == "refused with HTTP status 302, a redirect, which is not followed"
+            assert held.handle.detail == (
+                "refused with HTTP status 302, a redirect, which is not followed; "
+                "change url to ws://127.0.0.1:1/, or set follow_redirects"
+            )
             await held.release()
 
     run_scenario(scenario)

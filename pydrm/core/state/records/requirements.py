@@ -10,12 +10,13 @@ is ignored.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
-from pydrm.core.state.records.definitions import Definition
+from pydrm.core.state.records.definitions import SOURCE_PREFIX, Definition
 
 LABELS_MAX = 16
 LABEL_CHARACTERS_MAX = 64
@@ -23,6 +24,10 @@ LABEL_CHARACTERS_MAX = 64
 # Built-in kinds that are newer than the first release, so an application may have its own kind of that name. Each has
 # a marker, which a node lists among its kinds if it uses the built-in one.
 BUILT_IN_MARKERS = {"http_stream": "http_stream (built-in)"}
+
+GUARD_NEEDS_UPGRADE = (
+    "address_guard cannot be used until the cluster is upgraded, because older nodes ignore it; see `pydrm upgrade`"
+)
 
 
 class Requirements(msgspec.Struct, frozen=True, gc=False, order=True, cache_hash=True):
@@ -106,6 +111,14 @@ def without_hook_requirements(needs: Requirements) -> Requirements:
     if needs.kind == "http_stream":
         return replace(needs, callbacks=(), hooks=())
     return replace(needs, request_hook="") if needs.request_hook else needs
+
+
+def has_address_guard(kind: str, fields: Mapping[str, Any]) -> bool:
+    """Return whether a resource, or the `defaults` of a source, requires `Since.ADDRESS_GUARD`."""
+    if kind.startswith(SOURCE_PREFIX) and isinstance(defaults := fields.get("defaults"), Mapping):
+        kind, fields = defaults.get("kind", "websocket"), defaults
+    value = fields.get("address_guard")
+    return kind in ("websocket", "http_stream", "http_poll") and value is not None and value is not False
 
 
 def labels_of(value: object) -> tuple[tuple[str, str], ...] | None:

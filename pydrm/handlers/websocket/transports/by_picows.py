@@ -32,7 +32,7 @@ from websockets.http11 import Response
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.lease.unsent import resets_on_close
 from pydrm.handlers.net.abort import expect_close, stop_sending
-from pydrm.handlers.net.dial import dial
+from pydrm.handlers.net.dial import dial, guarded_look_up
 from pydrm.handlers.net.read_buffer import share_read_buffer
 from pydrm.handlers.websocket.endpoint import Endpoint
 from pydrm.handlers.websocket.transports import by_websockets
@@ -77,7 +77,7 @@ async def connect(hold: Hold, endpoint: Endpoint, tls: ssl.SSLContext | None) ->
     if endpoint.proxy is not None or endpoint.options.compresses or server in _unreadable:
         return await by_websockets.connect(hold, endpoint, tls)
     # If this is cancelled below, the socket is closed by the hold, which shuts what it guards when the run ends.
-    sock = await dial(hold, endpoint.uri.host, endpoint.uri.port, timeout_s=endpoint.options.open_timeout_s)
+    sock = await dial(hold, *server, timeout_s=endpoint.options.open_timeout_s, look_up=guarded_look_up(endpoint.guard))
     subprotocols, headers = split_subprotocols(endpoint)
     _complete(headers, endpoint, subprotocols)
     uri, resets = endpoint.uri, resets_on_close(sock)

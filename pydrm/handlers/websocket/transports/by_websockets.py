@@ -20,6 +20,7 @@ from websockets.protocol import State
 from pydrm.agent.handles.hold import Hold
 from pydrm.handlers.net.abort import abort, expect_close
 from pydrm.handlers.net.connect import Target, connect_to, proxy_for
+from pydrm.handlers.net.dial import guarded_look_up
 from pydrm.handlers.websocket.endpoint import Endpoint
 from pydrm.handlers.websocket.transports.connection import (
     LEAVE_TIMEOUT_S,
@@ -43,7 +44,7 @@ _DATA = (Opcode.TEXT, Opcode.BINARY, Opcode.CONT)
 
 
 async def connect(hold: Hold, endpoint: Endpoint, tls: ssl.SSLContext | None) -> WebsocketConnection:
-    """Open a connection. Redirects are not followed, because they would send secret headers to another server."""
+    """Open a connection. A redirect raises InvalidStatus, like any other rejection."""
     uri = endpoint.uri
     subprotocols, headers = split_subprotocols(endpoint)
     protocol = ClientProtocol(
@@ -55,11 +56,17 @@ async def connect(hold: Hold, endpoint: Endpoint, tls: ssl.SSLContext | None) ->
         max_size=endpoint.options.max_size,
         logger=_silent,
     )
+    proxy = proxy_for(endpoint.proxy, "wss" if uri.secure else "ws", uri.host, uri.port)
+    look_up = guarded_look_up(endpoint.guard)
+    if proxy is not None and look_up is not None:
+        # Most proxies resolve the name themselves, so connecting would not check it.
+        await look_up(uri.host, uri.port)
     connection = await connect_to(
         hold,
         lambda: _WebsocketsConnection(protocol, endpoint),
         Target(uri.host, uri.port, tls),
-        proxy_for(endpoint.proxy, "wss" if uri.secure else "ws", uri.host, uri.port),
+        proxy,
+        look_up=look_up,
         timeout_s=endpoint.options.open_timeout_s,
     )
     try:

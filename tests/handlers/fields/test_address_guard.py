@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pydrm.handlers.webhook.address_guard import address_problem, network_of
+from pydrm.handlers.fields.address_guard import address_problem, network_of
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,157 @@
+"""The field `address_guard` of websockets, streams and polls. All addresses are on loopback."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+
+import pytest
+
+from pydrm import HttpPoll, HttpStream, InvalidResource, Resource, Websocket
+from pydrm.handlers.delivery.callbacks import Callbacks
+from pydrm.handlers.http_poll.kind import HttpPollKind
+from pydrm.handlers.http_stream.kind import HttpStreamKind
+from pydrm.handlers.websocket.kind import WebsocketKind
+from pydrm.testing.held import Held
+from tests.handlers.http_server import says, site
+from tests.waiting import until
+
+KINDS = {
+    "websockets": (WebsocketKind, Websocket, {"follow_redirects": True}),
+    "picows": (lambda callbacks: WebsocketKind(callbacks, transport="picows"), Websocket, {"follow_redirects": True}),
+    "stream": (HttpStreamKind, HttpStream, {}),
+    "poll": (HttpPollKind, HttpPoll, {"interval": 0.05, "follow_redirects": True}),
+}
+each_kind = pytest.mark.parametrize("name", KINDS)
+
+
+def kind_of(name):
+    if name == "picows":
+        pytest.importorskip("picows")
+    return KINDS[name][0](Callbacks())
+
+
+def resource(name, url, **fields):
+    _, typed, defaults = KINDS[name]
+    return typed("r1", url=url.replace("http", "ws") if typed is Websocket else url, **defaults, **fields)
+
+
+async def assert_blocked(kind, resource):
+    held = Held(kind, resource)
+    await until(lambda: held.handle.detail)
+    assert "is not a public address; see address_guard" in held.handle.detail
+    await held.release()
+
+
+@pytest.fixture
+def names(monkeypatch):
+    """The addresses of each name. Every name leads to the test's server first."""
+    known = {"inner.test": ["127.0.0.1", "127.0.0.2"]}
+
+    async def resolve(host, port):
+        return [(socket.AF_INET, (address, port)) for address in known.get(host, ["127.0.0.1"])]
+
+    monkeypatch.setattr("pydrm.handlers.net.dial.resolve", resolve)
+    monkeypatch.setattr("pydrm.handlers.http.client.resolve", resolve)
+    return known
+
+
+@each_kind
+@pytest.mark.parametrize("value", [True, [], 0, "off", ["127.0.0.1", "no network"]])
+def test_true_or_invalid_value_allows_only_public_addresses(name, value):
+    async def scenario():
+        async with site() as at:
+            await assert_blocked(kind_of(name), resource(name, at.url, values={"address_guard": value}))
+            assert at.asked == []
+
+    asyncio.run(scenario())
+
+
+@each_kind
+def test_invalid_value_is_rejected_as_an_argument_and_otherwise_explained(name):
+    typed, kind = resource(name, "http://127.0.0.1/", address_guard="off"), kind_of(name)
+    plain = Resource.from_dict(typed.to_dict())
+
+    with pytest.raises(InvalidResource, match="address_guard"):
+        kind.validate(typed)
+    kind.validate(plain)
+    assert kind.table.warning(plain).endswith("only public addresses are allowed")
+
+
+@each_kind
+def test_url_that_uses_the_field_as_a_template_value_is_still_guarded(name):
+    async def scenario():
+        async with site() as at:
+            url = at.url + "{address_guard}"
+            await assert_blocked(kind_of(name), resource(name, url, values={"address_guard": "x"}))
+
+    asyncio.run(scenario())
+
+
+@each_kind
+def test_redirect_is_guarded(name, names):
+    async def scenario():
+        async with site() as at:
+            at.answer = says(b"", 307, Location=at.url.replace("127.0.0.1", "inner.test") + "inner")
+            await assert_blocked(kind_of(name), resource(name, at.url, address_guard=["127.0.0.1"]))
+            assert {asked.path for asked in at.asked} == {"/"}
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("name", ["websockets", "picows", "stream"])
+def test_url_from_a_hook_is_guarded(name, names):
+    """The hook of a poll cannot change the server."""
+
+    async def hook(request):
+        request.url = request.url.replace("127.0.0.1", "inner.test")
+
+    async def scenario():
+        async with site() as at:
+            kind = kind_of(name)
+            kind.hooks.register("hook", hook)
+            await assert_blocked(kind, resource(name, at.url, address_guard=["127.0.0.1"], on_connect="hook"))
+            assert at.asked == []
+
+    asyncio.run(scenario())
+
+
+@each_kind
+def test_server_is_checked_before_a_proxy_is_asked(name):
+    async def scenario():
+        async with site() as at, site() as proxy:
+            await assert_blocked(kind_of(name), resource(name, at.url, address_guard=True, proxy=proxy.url))
+            assert at.asked == proxy.asked == []
+
+    asyncio.run(scenario())
+
+
+def test_next_page_is_guarded_if_the_name_has_changed_its_address(names):
+    async def next_page(response):
+        names["list.test"] = names["inner.test"]
+        return "/second"
+
+    async def scenario():
+        callbacks = Callbacks()
+        callbacks.register("next", next_page)
+        async with site() as at:
+            at.answer = says(b"first", Connection="close")
+            url = at.url.replace("127.0.0.1", "list.test")
+            poll = resource("poll", url, address_guard=["127.0.0.1"], next_request="next")
+            await assert_blocked(HttpPollKind(callbacks), poll)
+            assert [asked.path for asked in at.asked] == ["/"]
+
+    asyncio.run(scenario())
+
+
+def test_guarded_poll_does_not_use_the_connection_of_an_unguarded_one():
+    async def scenario():
+        async with site() as at:
+            kind = kind_of("poll")
+            unguarded = Held(kind, resource("poll", at.url, address_guard=False))
+            await unguarded.until_open()
+            await assert_blocked(kind, resource("poll", at.url + "guarded", address_guard=True))
+            await unguarded.release()
+            assert {asked.path for asked in at.asked} == {"/"}
+
+    asyncio.run(scenario())
