@@ -13,7 +13,7 @@ from typing import Any
 from pydrm.core.decide import kept_checkpoints
 from pydrm.core.decide.placement.candidates import accepts
 from pydrm.core.decide.placement.placement import unfinished
-from pydrm.core.decide.placement.rebalance import former_holders, is_exempt
+from pydrm.core.decide.placement.rebalance import former_holders, has_given_up, is_exempt
 from pydrm.core.decide.placement.rebalance_delay import flapping, waits
 from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
@@ -151,6 +151,8 @@ def _index_follows_from_assignments(state: State) -> Iterator[str]:
         "waiting",
         "statuses",
         "failing",
+        "given_up_at",
+        "given_up_by",
         "groups",
         "permits",
         "permits_at",
@@ -262,6 +264,11 @@ def _load_is_balanced(state: State) -> Iterator[str]:
     if not alive or not quiet or recovers or waits(state) or unfinished(state):
         return
     loads = {name: state.index.load.get(name, 0) for name in alive}
+    measures = [loads]
+    if has_given_up(state):
+        others = {name: load - state.index.given_up_at.get(name, 0) for name, load in loads.items()}
+        absent = {name: state.index.given_up_by.get((name, state.nodes[name].incarnation), 0) for name in alive}
+        measures += [others, {name: others[name] + absent[name] for name in alive}]
     reported = {name: state.capabilities.get(name) for name in alive}
     capacities = {
         name: capabilities.capacity if capabilities is not None else CAPACITY_ONE
@@ -282,8 +289,10 @@ def _load_is_balanced(state: State) -> Iterator[str]:
             near = state.index.anti_affinity_peers.by_place(needs.apart, places)
             if places[name] != places[donor.node] and needs.apart and near[places[name]] >= near[places[donor.node]]:
                 continue
-            given = (2 * loads[donor.node] - weight) * capacities[name]
-            if given > (2 * loads[name] + weight) * capacities[donor.node]:
+            if all(
+                (2 * one[donor.node] - weight) * capacities[name] > (2 * one[name] + weight) * capacities[donor.node]
+                for one in measures
+            ):
                 yield f"the load is uneven: {loads}, and {assignment.resource} could go from {donor.node} to {name}"
                 return
 

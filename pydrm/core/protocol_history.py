@@ -67,5 +67,6 @@ class Since:
 
     # Protocol 6: 0.5.0.
     FAILURE_SCOPES = 6  # a failure record says what has failed, and since when its origin has applied
+    STEADY_BALANCE = 6  # resources that were given up don't cause others to move
     SELF_PAUSE_IS_FAILING = 6  # a webhook that pauses itself keeps its failure record
     ADDRESS_GUARD = 6  # every node enforces the field of this name

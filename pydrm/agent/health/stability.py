@@ -5,7 +5,8 @@ Rebalancing doesn't move a resource while another node's failure is remembered. 
 move to that node again. A node that lacks a callback gives up every resource that it is assigned, so each such move
 closes a working connection. Therefore:
 
-- The failure of another live node is remembered for `RETENTION_S`.
+- The failure of another live node is remembered for `RETENTION_S`. Since protocol 6, it is also forgotten when that
+  node recovers from an impairment, because rebalancing gives it no other resources in the meantime.
 - The failure of a node that is down or has rejoined is forgotten once the resource is stable on this node.
 - If this node itself gave the resource up earlier, all failures are forgotten once it is stable. The third party must
   have been down, and while the failures are remembered, a single new one would trigger a quarantine.
@@ -19,6 +20,9 @@ from pydrm.agent.cluster import Cluster
 from pydrm.agent.handles.handle import Handle
 from pydrm.agent.handles.handle_status import STABLE_S
 from pydrm.agent.reconcile import HandleStage
+from pydrm.core.decide.placement.rebalance_delay import impaired
+from pydrm.core.decide.protocol import protocol_active
+from pydrm.core.protocol_history import Since
 from pydrm.system.clock import Clock
 
 # Longer than most rolling deploys. A resource is interrupted for an attempt on another node at most once in this
@@ -34,6 +38,7 @@ class Stability:
         self._clock = clock
         self._since: dict[Handle, float] = {}
         self._woken = asyncio.Event()
+        self._impaired: set[str] = set()
 
     def opened(self, handle: Handle) -> None:
         """Start watching the open *handle* if some node gave its resource up. Idempotent."""
@@ -47,13 +52,17 @@ class Stability:
         while True:
             if not self._since:
                 self._woken.clear()
+                self._impaired.clear()
                 await self._woken.wait()
             await self._clock.sleep(STABLE_S)
+            state = self._cluster.state
+            before = self._impaired if protocol_active(state.settings, Since.STEADY_BALANCE) else set()
+            self._impaired = set(impaired(state))
             for handle, since in list(self._since.items()):
-                if self._has_ended(handle, since):
+                if self._has_ended(handle, since, recovered=before - self._impaired):
                     del self._since[handle]
 
-    def _has_ended(self, handle: Handle, since: float) -> bool:
+    def _has_ended(self, handle: Handle, since: float, recovered: set[str]) -> bool:
         """Mark *handle* as proven if it qualifies, and return whether it no longer needs watching."""
         state = self._cluster.state
         assignment = state.assignments.get(handle.key)
@@ -66,7 +75,9 @@ class Stability:
         if not handle.stable or holder is None or holder.token != handle.token:
             return False
         here = (holder.node, holder.incarnation)
-        elsewhere = any(state.is_current(incarnation) for incarnation in assignment.failed)
+        elsewhere = any(
+            state.is_current(incarnation) for incarnation in assignment.failed if incarnation[0] not in recovered
+        )
         if elsewhere and here not in assignment.failed and self._clock.now() - since < RETENTION_S:
             return False
         handle.prove()

@@ -29,6 +29,7 @@ from pydrm.core.decide.placement.rebalance_delay import impaired
 from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.changes import Cause, ImpairmentChanged
+from pydrm.core.state.indexes.assignments import first_to_give_up
 from pydrm.core.state.records.assignments import Assignment, Condition, Phase
 from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX, SELF_PAUSED, Suspension, SuspensionCause
 from pydrm.core.state.records.rebalancing import Impairment
@@ -50,6 +51,8 @@ def decide_pause(state: State, command: PauseResources) -> Decision:
         elif record.suspension is None or record.suspension.cause is not SuspensionCause.PAUSED:
             paused += 1
             _suspend(draft, name, SuspensionCause.PAUSED, command.reason, duration_ms)
+            if draft.protocol_active(Since.STEADY_BALANCE):
+                draft.forget_failures((name, 0), Cause.SUSPENDED)
             if duration_ms != SELF_PAUSED or not draft.protocol_active(Since.SELF_PAUSE_IS_FAILING):
                 draft.set_failing(name, None)
             elif isinstance(command.streak, Streak):
@@ -121,9 +124,19 @@ def decide_give_up(state: State, command: GiveUp) -> Decision:
             duration_ms = max(command.quarantine_ms, 0)
             reason = failure.reason.partition("\n")[0] if state.history.is_kept else failure.reason
             _suspend(draft, failure.resource, SuspensionCause.QUARANTINED, reason, duration_ms, Trigger.GIVEN_UP)
+        _keep_first_node(draft, held[0])
     if is_new and must_assess and node.name not in state.impairments:
         draft.changes.append(ImpairmentChanged(node.name, Impairment()))
     return Decision(Done(), tuple(draft.changes))
+
+
+def _keep_first_node(draft: Draft, before: Assignment) -> None:
+    """Keep the node that first gave the resource up at the start of `Assignment.failed`, for rebalancing."""
+    after = draft.assignment(before.key)
+    if before.failed and after is not None and after.failed and draft.protocol_active(Since.STEADY_BALANCE):
+        node, incarnation = first_to_give_up(before)
+        if after.failed[0] != (node, incarnation):
+            draft.change(replace(after, failed=((node, -incarnation), *after.failed)), Cause.GIVEN_UP)
 
 
 def _may_be_tried_elsewhere(state: State, assignment: Assignment, holder: str) -> bool:

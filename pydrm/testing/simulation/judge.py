@@ -171,12 +171,16 @@ def _can_rebalance(state: State, loads: Mapping[str, int], *, are_alike: bool) -
     Return whether a resource should move to a less loaded node.
 
     A resource stays in place while it has a failure record from a live node (see `pydrm.agent.health.stability`), or
-    if an operator moved it there, or to prevent oscillation. If nodes differ in capabilities or capacity,
-    `invariants.check` verifies the balance.
+    if an operator moved it there, or to prevent oscillation. If nodes differ in capabilities or capacity, or while
+    such a record exists, `invariants.check` verifies the balance.
     """
     capabilities = getattr(state, "capabilities", None)  # nodes of other versions have none
     if capabilities and not are_alike and (capabilities.capacities_differ or not capabilities.are_alike):
         return any(a.failed and not _is_pinned(state, a) for a in state.assignments.values())
+    if protocol_active(state.settings, Since.STEADY_BALANCE) and any(
+        _is_pinned(state, a) for a in state.assignments.values()
+    ):
+        return False
     there = (a for a in state.assignments.values() if not a.previous and not former_holders(state, a.resource))
     if protocol_active(state.settings, Since.SOURCES_STAY):
         there = (a for a in there if not state.records[a.resource].definition.is_source)

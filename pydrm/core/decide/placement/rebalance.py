@@ -11,6 +11,9 @@ Selects the resources to move, to balance the load or because their node is no l
              that, because the next node's release may list other resources. Since protocol 4, a source is never moved.
     Rule 5.  A handler can add and remove resources too. Since protocol 4, a resource does not return to a node that
              rebalancing has taken it from twice, until it has moved for another reason.
+    Rule 6.  Since protocol 6, it doesn't matter where a resource that was given up is being tried. A move must improve
+             the balance of the other resources, and also the balance with each such resource on the node that first
+             gave it up. An outage doesn't change the latter, but a join does.
 
 `placement.balance` decides when this runs.
 """
@@ -76,6 +79,11 @@ def is_balanced(state: State) -> bool:
 def is_exempt(state: State, needs: Requirements) -> bool:
     """Return whether rebalancing leaves resources with these requirements where they are (rule 4)."""
     return needs.kind.startswith(SOURCE_PREFIX) and protocol_active(state.settings, Since.SOURCES_STAY)
+
+
+def has_given_up(state: State) -> bool:
+    """Return whether rule 6 applies."""
+    return bool(state.index.given_up_by) and protocol_active(state.settings, Since.STEADY_BALANCE)
 
 
 def former_holders(state: State, resource: str) -> list[str]:
@@ -188,11 +196,21 @@ def begin_rebalancing(state: State, draft: Draft, candidates: Candidates, limit:
     # because `place` uses the current load, and would keep bouncing until the incoming ones have arrived.
     settled = loads_of(state, candidates)
     loads = _expected_loads(state, candidates)
+    absent: dict[str, int] = {}
+    if has_given_up(state):
+        # Every move that begins now has a target. Wait for others, whose destination depends on the actual loads.
+        if _has_unplaced_moves(state):
+            return
+        settled = {name: load - state.index.given_up_at.get(name, 0) for name, load in settled.items()}
+        loads = dict(settled)
+        absent = {
+            name: state.index.given_up_by.get((name, node.incarnation), 0) for name, node in candidates.nodes.items()
+        }
     if candidates.capacities is None and max(settled.values()) - min(loads.values()) < 2:
         return
     sources = {name: _Movable(state, draft, name, candidates) for name in candidates.nodes}
     for _ in range(limit):
-        found = _next_move(settled, loads, sources, candidates)
+        found = _next_move(settled, loads, absent, sources, candidates)
         if found is None:
             return
         donor, receiver, assignment = found
@@ -205,23 +223,44 @@ def begin_rebalancing(state: State, draft: Draft, candidates: Candidates, limit:
 
 
 def _next_move(
-    settled: dict[str, int], loads: dict[str, int], sources: dict[str, _Movable], candidates: Candidates
+    settled: dict[str, int],
+    loads: dict[str, int],
+    absent: dict[str, int],
+    sources: dict[str, _Movable],
+    candidates: Candidates,
 ) -> tuple[str, str, Assignment] | None:
-    """Return the source node, destination node and resource of the next move; None if no move helps."""
+    """
+    Return the source node, destination node and resource of the next move; None if no move helps.
+
+    Args:
+        absent: Under rule 6, the load that each node has given up.
+    """
     donors = sorted(settled, key=lambda name: (-candidates.relative(name, settled[name]), name))
     receivers = sorted(loads, key=lambda name: (candidates.relative(name, loads[name]), name))
     # If all are equal, a move that does not help the least loaded node helps no other one either.
-    for receiver in receivers if candidates.differ or candidates.capacities else receivers[:1]:
+    for receiver in receivers if candidates.differ or candidates.capacities or absent else receivers[:1]:
         to = candidates.place_of(receiver, loads[receiver])
         for donor in donors:
             most, unit = difference(candidates.place_of(donor, settled[donor]), to)
             if most <= 0:
                 break
+            if absent:
+                before = candidates.place_of(donor, settled[donor] + absent[donor])
+                most = min(
+                    most, difference(before, candidates.place_of(receiver, loads[receiver] + absent[receiver]))[0]
+                )
             # A node of greater capacity may come later, and give what this one cannot.
             assignment = sources[donor].best(most, unit, receiver) if most > unit else None
             if assignment is not None:
                 return donor, receiver, assignment
     return None
+
+
+def _has_unplaced_moves(state: State) -> bool:
+    """Return whether a resource that was not given up is leaving its node, without a target."""
+    moving = sum(weight * count for (weight, _), count in state.index.moving.items())
+    stopping = (name for name, node in state.nodes.items() if node.state is NodeState.DRAINING)
+    return moving > state.index.given_up_at.get("", 0) or any(map(state.index.load.get, stopping))
 
 
 def _expected_loads(state: State, candidates: Candidates) -> dict[str, int]:
@@ -275,8 +314,9 @@ def begin_move(
     prepares = record.definition.overlap or (may_stay and may_wait_to_connect(state, record.definition.group))
     # Count it on its next node at once. Otherwise that node could exceed its limit, and resources would come back.
     prepares = prepares or assignment.group in state.per_node
-    # Without a target it would go to the least loaded node, which may be a former holder.
-    prepares = prepares or (cause is Cause.BALANCED and bool(former_holders(state, assignment.resource)))
+    # Without a target it would go to the least loaded node, which may not be *receiver* under rules 5 and 6.
+    if cause is Cause.BALANCED:
+        prepares = prepares or has_given_up(state) or bool(former_holders(state, assignment.resource))
     if prepares and receiver is not None and receiver not in candidates.excluded(assignment):
         target = Holder(receiver, candidates.nodes[receiver].incarnation, draft.number(), record.revision)
     # For the other causes, `next_holders` has reserved the connection.

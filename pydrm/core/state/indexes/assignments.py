@@ -55,6 +55,8 @@ class Index:
         waiting: The assignments that wait for a holder, by requirements, then by ticket.
         statuses: The number of assignments with each status; zeros are omitted. Any thread may copy it.
         failing: The held resources that are retrying, failed or stuck. Any thread may copy it.
+        given_up_at: For each node, the part of its load that some node has given up. "" has that part of `moving`.
+        given_up_by: The weight of those resources, held or not, by the incarnation that first gave them up.
         dead: Incarnations that ended while they had handles.
         groups: For each group, how many handles each node may have for its resources; nodes without any are left out.
         permits: For each group, how many of its connections are granted.
@@ -77,6 +79,8 @@ class Index:
         self.waiting: dict[Requirements, Queue[Assignment]] = {}
         self.statuses: dict[Status, int] = {}
         self.failing: set[str] = set()
+        self.given_up_at: dict[str, int] = {}
+        self.given_up_by: dict[Incarnation, int] = {}
         self.dead: dict[Incarnation, None] = {}
         self.groups: dict[str, dict[str, int]] = {}
         self.permits: dict[str, int] = {}
@@ -137,6 +141,10 @@ class Index:
             needs: The requirements of its definition. If they change, call `reindex` first.
         """
         self._count_status(old, new)
+        if old is not None and old.failed:
+            self._count_given_up(old, -old.weight)
+        if new is not None and new.failed:
+            self._count_given_up(new, +new.weight)
         if old is not None and new is not None and _have_same_holders(old, new):
             self._put_handles(new)
             self._update_classes(old, new, needs)
@@ -186,6 +194,13 @@ class Index:
             left = counts[before] = counts[before] - 1
             if not left:
                 del counts[before]
+
+    def _count_given_up(self, assignment: Assignment, difference: int) -> None:
+        _count(self.given_up_by, first_to_give_up(assignment), difference)
+        if (holder := settled_on(assignment)) is not None:
+            _count(self.given_up_at, holder.node, difference)
+        elif assignment.phase is _RELEASING:
+            _count(self.given_up_at, "", difference)
 
     def _put_handles(self, new: Assignment) -> None:
         """Store *new* in place of the assignment with the same tokens."""
@@ -331,6 +346,12 @@ def is_movable(assignment: Assignment) -> bool:
     """Return whether the assignment can move to any node: it is held, and was not forced, moved or given up."""
     held = assignment.phase is _HELD and assignment.holder is not None
     return held and not assignment.excluded and not assignment.failed and not assignment.previous
+
+
+def first_to_give_up(assignment: Assignment) -> Incarnation:
+    """Return where the resource was before it failed. `Assignment.failed` must not be empty."""
+    node, incarnation = assignment.failed[0]
+    return node, abs(incarnation)
 
 
 def settled_on(assignment: Assignment) -> Holder | None:

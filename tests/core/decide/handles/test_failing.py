@@ -127,3 +127,28 @@ def test_summary_names_the_longest_failures_first():
     assert (summary["total"], summary["origins"]) == (7, {"third_party": 5, "app": 2, "unknown": 0})
     assert [row["id"] for row in summary["longest"]] == list("76543")
     assert longest_failures_s(built.state, 10.0) == {"third_party": 7.0, "app": 2.0, "unknown": 0.0}
+
+
+@pytest.mark.parametrize(("protocol", "origin_since"), [(5, 1.0), (6, 7.0)])
+def test_row_says_since_when_its_origin_has_applied(protocol, origin_since):
+    built = cluster("a", protocol=protocol)
+    report(built, Streak(1000, OURS, origin_since_ms=1000))
+
+    report(built, Streak(1000, THEIRS, origin_since_ms=7000))
+
+    row = resource_row(through_bytes(built.state), "r")
+    assert (row["failing_since"], row["origin"], row["origin_since"]) == (1.0, "third_party", origin_since)
+
+
+@pytest.mark.parametrize(("protocol", "origin"), [(5, "unknown"), (6, "third_party")])
+def test_self_paused_resource_is_failing_only_in_its_row_until_it_is_resumed(protocol, origin):
+    built = cluster("a", protocol=protocol)
+
+    built.apply(PauseResources(("r",), "gone", disabled=True, streak=Streak(1000, THEIRS, origin_since_ms=1000)))
+    built.settle()
+
+    assert resource_row(built.state, "r")["origin"] == origin
+    assert failing_summary(built.state)["total"] == 0
+    assert set(longest_failures_s(built.state, 5000.0).values()) == {0}
+    built.apply(ResumeResources(("r",)))
+    assert resource_row(built.state, "r")["origin"] is None

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from pydrm.core.commands.handles import Failure, GiveUp
+from pydrm.core.commands.handles import Failure, GiveUp, HandleReport, Report
 from pydrm.core.commands.nodes import Assess, ForgetNode
 from pydrm.core.commands.resources import EndQuarantine
 from pydrm.core.decide.suspension import ROUND_S
+from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.responses import Done, Reason
 from tests.core.build import add, begun, rejected, through_bytes
 from tests.core.timed_cluster import TimedCluster, timed_cluster
@@ -41,6 +42,11 @@ def test_impaired_node_gets_no_resources_until_it_reports_healthy() -> None:
     built = timed_cluster(resources=9)
 
     give_up_all(built, "b")
+    for name in built.held():
+        claim = built.claim(name)
+        built.do(
+            Report(claim.node, claim.incarnation, (HandleReport(name, 0, claim.token, Condition.OPEN, proven=True),))
+        )
     assert begun(built) == []
 
     built.do(assess(built, "b"))

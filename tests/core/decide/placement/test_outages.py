@@ -1,0 +1,83 @@
+"""Resources that are passed around during an outage don't disturb the others."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+
+import pytest
+
+from pydrm.core.commands.handles import Failure, GiveUp
+from pydrm.core.commands.nodes import Assess
+from pydrm.core.commands.resources import EndQuarantine, PauseResources
+from pydrm.core.decide.suspension import ROUND_S
+from tests.core.build import through_bytes
+from tests.core.timed_cluster import timed_cluster
+
+
+def outage(seed, **options):
+    """Return a cluster, its working resources, and a function that lets the others fail."""
+    cluster, rng = timed_cluster(3, resources=36, **options), random.Random(seed)
+    cluster.settle()
+    ids = sorted(cluster.held())
+    failing = rng.sample(ids, 20)
+
+    def fail(times, failing_s=0):
+        for id in rng.choices(failing, k=times):
+            if id in cluster.state.quarantined:
+                cluster.apply(EndQuarantine(id, cluster.state.quarantined[id]))
+            else:
+                holder = cluster.claim(id)
+                failure = Failure(id, 0, holder.token, "refused", failing_s)
+                cluster.apply(GiveUp(holder.node, holder.incarnation, (failure,), 60_000))
+                cluster.apply(Assess(holder.node, holder.incarnation, id, "", 0, ""))
+            cluster.settle()
+
+    return cluster, [id for id in ids if id not in failing], fail
+
+
+@pytest.mark.parametrize("failing_s", [0, 20, ROUND_S])
+@pytest.mark.parametrize("seed", range(2))
+def test_working_resources_stay(seed, failing_s):
+    cluster, working, fail = outage(seed)
+    tokens = [*map(cluster.token, working)]
+
+    fail(150, failing_s)
+
+    assert [*map(cluster.token, working)] == tokens
+    assert through_bytes(cluster.state).digest == cluster.state.digest
+
+
+def test_protocol_5_still_moves_them():
+    cluster, working, fail = outage(0, protocol=5)
+    tokens = [*map(cluster.token, working)]
+
+    fail(100)
+
+    assert [*map(cluster.token, working)] != tokens
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_join_rebalances_the_working_resources_once(seed):
+    cluster, working, fail = outage(seed)
+    fail(120)
+
+    cluster.start("new")
+    fail(30)
+    cluster.even()
+    cluster.settle()
+    tokens = [*map(cluster.token, working)]
+    fail(60)
+
+    assert Counter(map(cluster.holder, working))["new"] >= len(working) / 4
+    assert [*map(cluster.token, working)] == tokens
+
+
+def test_paused_resources_no_longer_count():
+    cluster, working, fail = outage(0)
+    fail(60)
+
+    cluster.apply(PauseResources(tuple(id for id in cluster.state.records if id not in working)))
+    cluster.settle()
+
+    assert sorted(cluster.counts()) == [5, 5, 6]
