@@ -24,10 +24,15 @@ class Backoff(msgspec.Struct, gc=False):
     cap_s: float = 30.0
     tries: int = 0
 
+    @property
+    def ceiling_s(self) -> float:
+        """The upper bound of the next delay."""
+        # Bound the exponent, because 2 ** tries would grow indefinitely during an outage.
+        return min(self.cap_s, self.base_s * 2.0 ** min(self.tries, 32))
+
     def next_s(self) -> float:
         """Return a random number of seconds to wait now, up to the ceiling. Each call raises the ceiling."""
-        # Bound the exponent, because 2 ** tries would grow indefinitely during an outage.
-        ceiling = min(self.cap_s, self.base_s * 2.0 ** min(self.tries, 32))
+        ceiling = self.ceiling_s
         self.tries += 1
         return self.random.random() * ceiling
 

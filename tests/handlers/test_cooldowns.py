@@ -73,6 +73,9 @@ class Budget:
     def succeeded(self) -> None:
         pass
 
+    def worked(self, begun_at: float) -> None:
+        pass
+
     def record_healthy(self) -> None:
         pass
 

@@ -8,7 +8,7 @@ from collections import Counter
 import pytest
 
 from pydrm import ConfigurationError, Delivered, DrmError, Reconnect, Resource, ResourceManager, Unavailable
-from pydrm.agent.budgets.outages import RECOVERY_CONFIRM_S, RECOVERY_INTERVAL_S, SPREAD_S
+from pydrm.agent.outages import CONFIRM_S, INTERVAL_S, SPREAD_S
 from pydrm.agent.relay import relay
 from pydrm.testing.simulation import SimulatedCluster
 from tests.simulation.build import CLUSTERS
@@ -344,7 +344,7 @@ def test_resources_reopen_soon_after_the_first_when_the_apps_database_returns(gi
 
     database.is_up = True
     call(cluster, "a", lambda drm: drm.reconnect("link-0"))
-    cluster.run(RECOVERY_CONFIRM_S + SPREAD_S + 1)
+    cluster.run(CONFIRM_S + SPREAD_S + 1)
 
     assert states(cluster) == {"open": 30}
 
@@ -358,6 +358,6 @@ def test_regular_drops_of_one_connection_do_not_end_the_quarantine_of_another():
 
     for _ in range(3):
         database.drop = True
-        cluster.run(RECOVERY_INTERVAL_S / 2)
+        cluster.run(INTERVAL_S / 2)
 
     assert database.attempts == {"link": 4, "broken": attempts}

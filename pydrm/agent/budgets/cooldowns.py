@@ -5,14 +5,17 @@ A cooldown applies on this node immediately, and on the others once they apply t
 the cooldown ends.
 
 If the third party doesn't specify a delay, the cooldown lasts `DEFAULT_BACKOFF_FIRST_S` and doubles if the rate
-limit is hit again soon afterwards. Each node bases this on the latest cooldown, whichever node started it.
+limit is hit again soon afterwards. Each node bases this on the latest cooldown, whichever node started it. The
+doubling starts over once a request or a connection that began after that cooldown has done its work.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable
 from functools import partial
+from math import inf
 
 import msgspec
 from msgspec.structs import replace
@@ -36,6 +39,12 @@ DEFAULT_BACKOFF_MAX_S = 60.0
 # The maximum jitter, as a fraction of the delay.
 _SPREAD = 0.25
 
+# Repeated short cooldowns of one group, for one reason, get one warning in this interval.
+LOG_INTERVAL_S = 600.0
+
+# The leader ends a cooldown by its own timer, which may be this far ahead of this node's.
+_AHEAD_S = 0.2
+
 # Above this many groups, drop the entries whose backoff would start over anyway.
 _FORGET_AT = 1000
 
@@ -52,19 +61,33 @@ class _Cooldown(msgspec.Struct, frozen=True):
     reason: str
 
 
-class _Last(msgspec.Struct, frozen=True):
+class LastCooldown(msgspec.Struct, frozen=True, gc=False):
     """
-    The latest cooldown of a group, started by any node.
+    The latest cooldown of a group, started by any node, or the latest wait of a resource that backs off alone.
 
     Attributes:
-        rejections: Its position in the backoff sequence, inferred from its duration.
+        rejections: Its position in the backoff sequence.
         until: When it ends.
         number: The highest cooldown number seen for this group in the replicated state, or 0.
+        has_worked: Whether work that began after it has been done.
     """
 
-    rejections: int
-    until: float
+    rejections: int = 0
+    until: float = -inf
     number: int = 0
+    has_worked: bool = False
+
+    def next_rejections(self, now: float, random: Random) -> int:
+        """Return the position of the next cooldown. It is 0 after work, or a quiet period as long as this cooldown."""
+        is_quiet = now >= self.until + max(default_backoff_s(self.rejections, random), 10.0)
+        return 0 if self.has_worked or is_quiet else self.rejections + 1
+
+    def after_work(self, begun_at: float) -> LastCooldown:
+        """Return its state after the success of a request or a connection that began at *begun_at*."""
+        return self if self.has_worked or begun_at < self.until - _AHEAD_S else replace(self, has_worked=True)
+
+
+NO_COOLDOWN = LastCooldown(has_worked=True)
 
 
 class Cooldowns:
@@ -88,10 +111,12 @@ class Cooldowns:
         self._retrier = Retrier(proposer, clock=clock, backoff=backoff)
         self._clock = clock
         self._random = random
-        self._last: dict[str, _Last] = {}
+        self._last: dict[str, LastCooldown] = {}
         self._forget_at = _FORGET_AT
         self._own: dict[str, _Cooldown] = {}
         self._unreported: dict[str, _Cooldown] = {}
+        # For each group and reason: the time of the last warning, and the number of cooldowns since.
+        self._warned: dict[tuple[str, str], tuple[float, int]] = {}
         self._any = asyncio.Event()
 
     def begin(self, group: str, seconds: float, reason: str) -> None:
@@ -103,26 +128,21 @@ class Cooldowns:
         until = self._clock.now() + seconds
         if group in self._own and self._own[group].until >= until:
             return
-        logger.warning(
-            "%s is in a cooldown for %g s: %s",
-            group,
-            round(seconds, 2),
-            reason,
-            extra=event("third_party.held_back", node=self._node),
-        )
+        self._log(group, seconds, reason)
         self._own[group] = self._unreported[group] = _Cooldown(until, reason)
         self.heard(group, seconds)
         self._any.set()
 
     def begin_default(self, group: str, reason: str) -> None:
         """Start a cooldown with the default backoff for *group*, unless one is already active."""
-        last, now = self._last.get(group), self._clock.now()
-        if self.runs(group) or (last is not None and now < last.until):
-            return
-        # The backoff starts over after a quiet period as long as the last cooldown.
-        again = last is not None and now < last.until + max(default_backoff_s(last.rejections, self._random), 10.0)
-        rejections = last.rejections + 1 if last is not None and again else 0
-        self.begin(group, default_backoff_s(rejections, self._random), reason)
+        last, now = self._last.get(group, NO_COOLDOWN), self._clock.now()
+        if not self.runs(group) and now >= last.until:
+            self.begin(group, default_backoff_s(last.next_rejections(now, self._random), self._random), reason)
+
+    def worked(self, group: str, begun_at: float) -> None:
+        """Record the success of a request or a connection that began at *begun_at*. It never ends a cooldown."""
+        if (last := self._last.get(group)) is not None:
+            self._last[group] = last.after_work(begun_at)
 
     def heard(self, group: str, seconds: float, number: int = 0) -> None:
         """Record that some node started a cooldown of *seconds* for *group*. Each *number* is counted once."""
@@ -133,7 +153,7 @@ class Cooldowns:
         while DEFAULT_BACKOFF_FIRST_S * 2.0 ** (rejections + 1) <= min(seconds, DEFAULT_BACKOFF_MAX_S):
             rejections += 1
         number = max(number, known.number if known is not None else 0)
-        last = _Last(rejections, self._clock.now() + seconds, number)
+        last = LastCooldown(rejections, self._clock.now() + seconds, number)
         if known is not None and known.until >= last.until:
             last = replace(known, number=number)
         if known is None and len(self._last) >= self._forget_at:
@@ -183,6 +203,23 @@ class Cooldowns:
                 # Usually the incarnation has ended. The next one proposes it again.
                 self._unreported.setdefault(group, cooldown)
                 await self._retrier.back_off()
+
+    def _log(self, group: str, seconds: float, reason: str) -> None:
+        # The part after a comma may name a delay, which varies.
+        key, now = (group, reason.partition(",")[0]), self._clock.now()
+        warned_at, repeats = self._warned.pop(key, (-inf, 0))
+        is_repeat = now - warned_at < LOG_INTERVAL_S and seconds <= DEFAULT_BACKOFF_MAX_S * (1 + _SPREAD)
+        if len(self._warned) >= self._forget_at:
+            del self._warned[next(iter(self._warned))]
+        self._warned[key] = (warned_at, repeats + 1) if is_repeat else (now, 0)
+        logger.log(
+            logging.DEBUG if is_repeat else logging.WARNING,
+            "%s is in a cooldown for %g s: %s",
+            group,
+            round(seconds, 2),
+            f"{reason} (not logged since the last time: {repeats})" if repeats and not is_repeat else reason,
+            extra=event("third_party.held_back", node=self._node),
+        )
 
     def _command(self, group: str, cooldown: _Cooldown) -> HoldBack | None:
         """Return a command for the remaining time, or None if the cooldown has ended."""

@@ -33,8 +33,8 @@ from zlib import crc32
 
 import msgspec
 
-from pydrm.agent.budgets.cooldowns import Cooldowns, default_backoff_s
-from pydrm.agent.budgets.outages import HostHealth, Outages
+from pydrm.agent.budgets.cooldowns import NO_COOLDOWN, Cooldowns, LastCooldown, default_backoff_s
+from pydrm.agent.budgets.host_health import HostHealth
 from pydrm.agent.budgets.permits import Permits
 from pydrm.agent.budgets.queues import (
     GroupQueue,
@@ -89,7 +89,7 @@ class Gate(msgspec.Struct, eq=False):
         pause_s: The minimum delay before the next attempt, after the third party dropped many connections at once.
         rejected: Whether this resource has been rate limited since its last success.
         untried: Whether it has yet to succeed. False for a webhook or a moved poll, which open without a request.
-        rejections: The number of consecutive rate-limit responses without a delay, while other resources were open.
+        own_wait: Its last wait after an overload without a delay, while other resources were open.
         inside: Whether the handle may have an open connection.
         returns_permit: Whether the next attempt is too far off for the handle to keep its permit.
         overlaps: Whether the handle may connect while the previous holder is still connected.
@@ -111,7 +111,7 @@ class Gate(msgspec.Struct, eq=False):
     pause_s: float = 0.0
     rejected: bool = False
     untried: bool = True
-    rejections: int = 0
+    own_wait: LastCooldown = NO_COOLDOWN
     inside: bool = False
     returns_permit: bool = False
     overlaps: bool = False
@@ -149,8 +149,13 @@ class Gate(msgspec.Struct, eq=False):
 
     def succeeded(self) -> None:
         """Record that the third party accepted a connection or a request."""
-        self.untried, self.rejected, self.rejections = False, False, 0
+        self.untried = self.rejected = False
         self._limiter.widening.succeeded(self.cooldown_key, self.scope or self.key[0])
+
+    def worked(self, begun_at: float) -> None:
+        """Record that a request or a connection that began at *begun_at* has done its work; see `cooldowns`."""
+        self.own_wait = self.own_wait.after_work(begun_at)
+        self._limiter.cooldowns.worked(self.scope or self.cooldown_key, begun_at)
 
     def lost(self) -> None:
         """Record that an open connection was lost, rather than closed by this node."""
@@ -171,13 +176,10 @@ class Gate(msgspec.Struct, eq=False):
         self._limiter.left(self)
         return delay
 
-    def recovered_future(self) -> asyncio.Future[None] | None:
-        """
-        Return a future that completes when the third party recovers, for a handle that has failed.
-
-        Return None if other resources at the third party are open, since the failure is then specific to this one.
-        """
-        return self._limiter.recovered_future(self)
+    @property
+    def others_work(self) -> bool:
+        """Whether another resource on this node is open at its third party."""
+        return self._limiter.others_work(self)
 
     @property
     def wide(self) -> str:
@@ -265,7 +267,6 @@ class Limiter:
         self._queues_in_cooldown: dict[str, GroupQueue] = {}
         self._request_queues = RequestQueues(self.in_cooldown, clock)
         self._reconnect_spread = ReconnectSpread(random)
-        self._outages = Outages(cluster, clock, third_party_of)
         self._host_health = HostHealth(cluster, clock, third_party_of)
         self._third_parties: Counter[str] = Counter()  # gates, by third party
         self.reconnects = Tally(self._third_parties)
@@ -287,7 +288,6 @@ class Limiter:
             self._tasks = tasks
             tasks.create_task(self.permits.run(), name="pydrm permits")
             tasks.create_task(self.cooldowns.run(), name="pydrm cooldowns")
-            tasks.create_task(self._outages.run(), name="pydrm outages")
 
     # --- called by the agent -----------------------------------------------------------------------------------------
 
@@ -335,7 +335,6 @@ class Limiter:
         gate = self._gates.get(token)
         if gate is not None:
             gate.record(works=False)
-            self._outages.forget(gate.cooldown_key, token)
             del self._gates[token]
             self._third_parties[gate.cooldown_key] -= 1
             if not self._third_parties[gate.cooldown_key]:
@@ -484,18 +483,13 @@ class Limiter:
     def count_working(self, gate: Gate) -> None:
         """Update the count of open resources at the third party after `gate.works` has changed."""
         if self._gates.get(gate.token) is gate:
-            before = self._working[gate.cooldown_key]
             self._working[gate.cooldown_key] += 1 if gate.works else -1
             if not self._working[gate.cooldown_key]:
                 del self._working[gate.cooldown_key]
-            if not before or gate.cooldown_key not in self._working:
-                self._outages.record(gate.cooldown_key, works=gate.works, responds=gate.responds)
 
-    def recovered_future(self, gate: Gate) -> asyncio.Future[None] | None:
-        """See `Gate.recovered_future`."""
-        if not gate.cooldown_key or self._working[gate.cooldown_key]:
-            return None
-        return self._outages.wait(gate.cooldown_key, gate.token)
+    def others_work(self, gate: Gate) -> bool:
+        """See `Gate.others_work`."""
+        return self._working[gate.cooldown_key] > gate.works
 
     def lost(self, gate: Gate) -> float:
         """Record a lost connection and return the minimum delay before reconnecting."""
@@ -589,9 +583,8 @@ class Limiter:
         if seconds is not None:
             self.cooldowns.begin(name, seconds, reason)
         elif not self.in_cooldown(name):
-            if spares_others and (self._working[host] > gate.works or self._host_health.work(host, gate.key[0])):
-                gate.rejections += 1
-                return default_backoff_s(gate.rejections - 1, self._random)
+            if spares_others and (gate.others_work or self._host_health.work(host, gate.key[0])):
+                return self._wait_alone(gate)
             self.cooldowns.begin_default(name, reason)
         # Responses during a wide cooldown don't extend it, or the resources that wait for it might never get a turn.
         if gate.wide and not self.in_cooldown(gate.wide) and self.widening.rejected(host, gate.scope):
@@ -600,6 +593,14 @@ class Limiter:
         if seconds is not None:
             return seconds
         return max(self.cooldowns.left_s(name) - _REQUEUE_LEAD_S, _REQUEUE_LEAD_S)
+
+    def _wait_alone(self, gate: Gate) -> float:
+        """Return how long only *gate* waits. Concurrent requests that are all rejected double that once."""
+        now = self._clock.now()
+        if now >= gate.own_wait.until - _REQUEUE_LEAD_S:
+            rejections = gate.own_wait.next_rejections(now, self._random)
+            gate.own_wait = LastCooldown(rejections, now + default_backoff_s(rejections, self._random))
+        return gate.own_wait.until - now
 
 
 def has_own_credentials(resource: Resource) -> bool:

@@ -8,7 +8,6 @@ of `cause`.
 
 from __future__ import annotations
 
-import asyncio
 import enum
 import socket
 import ssl
@@ -61,7 +60,8 @@ class FailedAttempt:
         in_app: Whether the fault was in the application's own code, such as a hook.
         error: The application's unexpected exception, if any. It is not redacted.
         wait_s: The minimum backoff, such as the interval of a poll. After `Reconnect`, it replaces the backoff.
-        sooner: Ends the backoff when it completes.
+        interval_s: The interval of a poll that got a server error, to which its backoff grows quickly.
+        denied: Whether a server that has no status codes rejected the login.
         raised: Which of the four errors of a handler was raised. None for a response that `decide` is yet to judge.
         delay_s: The delay of `Temporary`, if any.
         arose, brief: Override `origin` and `summary`. *brief* must not contain any foreign text.
@@ -78,7 +78,8 @@ class FailedAttempt:
     in_app: bool = False
     error: BaseException | None = attrs.field(default=None, repr=False)
     wait_s: float | None = None
-    sooner: asyncio.Future[None] | None = None
+    interval_s: float = 0.0
+    denied: bool = False
     raised: type[HandlerError] | None = None
     delay_s: float | None = None
     arose: Origin | None = None

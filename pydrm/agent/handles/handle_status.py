@@ -138,6 +138,21 @@ class HandleStatus:
         return self.condition is Condition.OPEN and not self.stall
 
     @property
+    def third_party(self) -> str:
+        """The name of its third party, or "" if that is unknown."""
+        return self._gate.cooldown_key if self._gate is not None else ""
+
+    @property
+    def responds(self) -> bool:
+        """Whether its kind knows that the third party is healthy."""
+        return self._gate is not None and self._gate.responds
+
+    @property
+    def is_only_one_open(self) -> bool:
+        """Whether its third party is known, and this node has no other resource open there."""
+        return self._gate is not None and bool(self.third_party) and not self._gate.others_work
+
+    @property
     def open_since(self) -> float | None:
         """When the current connection was opened, or None if the resource isn't open."""
         return self.opened_at if self.condition is Condition.OPEN else None
@@ -244,15 +259,19 @@ class HandleStatus:
             self._check = asyncio.get_running_loop().call_later(CHECK_S, self._check_recovery)
 
     def report_failure(
-        self, condition: Condition, detail: str, error: BaseException | None = None, delay_s: float = 0.0
+        self,
+        condition: Condition,
+        detail: str,
+        error: BaseException | None = None,
+        delay_s: float = 0.0,
+        *,
+        warns: bool = True,
     ) -> None:
         """Log and report a failed run, which is retried in *delay_s* seconds."""
         if self.stage is not HandleStage.LIVE:
             return
-        # Warn once per outage, because an hour of downtime causes thousands of failed attempts.
-        level = logging.DEBUG if self.condition is Condition.RETRYING is condition else logging.WARNING
         logger.log(
-            level,
+            logging.WARNING if warns else logging.DEBUG,
             "%s: %s",
             condition.value,
             detail,

@@ -153,6 +153,12 @@ class Kinds:
         for name in list(self._custom):
             callback(name)
 
+    def end_outages(self, third_parties: Collection[str]) -> None:
+        """Tell the kinds that hold requests back by themselves that *third_parties* work again."""
+        for name, kind in list(self._kinds.items()):
+            if not self.is_custom(name) and (end := getattr(kind, "end_outages", None)) is not None:
+                end(third_parties)
+
     def is_custom(self, name: str) -> bool:
         """Return whether the kind *name* is not built in."""
         return name in self._custom

@@ -16,6 +16,8 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.hooks import HoldHooks
 from pydrm.agent.handles.kind import Kind, Kinds, guarded_ports, is_guarded, only_requests
 from pydrm.agent.handles.leftovers import Leftovers, check_detection
+from pydrm.agent.handles.outage_log import OutageLog
+from pydrm.agent.handles.retry_schedule import earlier_failures
 from pydrm.agent.handles.secret_policy import Guarded, SecretPolicy
 from pydrm.agent.handles.services import EventStoreAccess
 from pydrm.agent.handles.table import HandleTable
@@ -79,6 +81,7 @@ class Launcher:
         self._early_close = EarlyClose(node.lease, node.clock)
         self._leftovers = Leftovers(node.clock)
         self._cluster_ms = lambda: node.cluster.state.wall_ms
+        self._outage_log = OutageLog(node)
         self._context = contextvars.copy_context()
 
     def start(
@@ -112,6 +115,8 @@ class Launcher:
             early_close=self._early_close,
             leftovers=self._leftovers,
             drain_timeout_s=self._node.settings.drain_timeout_s,
+            quarantine_s=self._node.settings.quarantine_s,
+            outage_log=self._outage_log,
             warning=self._handlers.kinds.remark_on(resource),
         )
         hold = Hold(
@@ -128,6 +133,9 @@ class Launcher:
             meter=Meter(self.timeline),
         )
         hold._state.work.inherit(state.failing.get(resource.id), self._node.clock.now())
+        if assignment.failed and (failing := state.failing.get(resource.id)) is not None:
+            failing_s = self._node.clock.wall() - failing.since_ms / 1000
+            hold._state.earlier_failures = earlier_failures(len(assignment.failed) * give_up_after, failing_s)
         # Tokens and revisions come from one counter, so this checkpoint's schedule is that of an older definition.
         saved = state.checkpoints.get(key) if has_schedule(resource.kind) else None
         if saved is not None and saved.token < record.revision:
@@ -149,6 +157,7 @@ class Launcher:
 
     async def close(self) -> None:
         """Stop watching what handlers have left running."""
+        self._outage_log.close()
         await self._leftovers.close()
 
     def _gate(self, assignment: Assignment, record: Record, resource: Resource, token: int, kind: Kind) -> Gate | None:

@@ -3,19 +3,30 @@
 
 It carries out the `Decision`: it reports the failure, chooses the delay before the next run, and gives the resource up
 after too many failures in a row, or after failing for too long. It never starts or stops a handler.
+
+    Rule 1.  The backoff and the count of failures start over once the resource has been open for `STABLE_S`.
+    Rule 2.  A resource is given up after `give_up_after` failures in a row, or after failing for `FAILING_S`.
+    Rule 3.  A requested delay, a requested reconnect and an early attempt don't count as failures.
+    Rule 4.  A resource that was given up continues its backoff on the next holder, unless it has worked there.
+    Rule 5.  After a rejected login, the backoff grows faster and has less jitter. Servers ban clients that keep trying.
+    Rule 6.  After server errors, a poll soon waits for its interval or `quarantine`, whichever is shorter.
+    Rule 7.  The end of an outage ends the backoff, but not the minimum wait of the `Decision`.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+from math import ceil, inf, log2
 
 import attrs
 
-from pydrm.agent.budgets.limiter import Gate
 from pydrm.agent.handles.bugs import is_lost_connection
-from pydrm.agent.handles.failure import Decision, FailedAttempt, Step, decide
+from pydrm.agent.handles.early_attempts import is_connectionless
+from pydrm.agent.handles.failure import Decision, FailedAttempt, Origin, Step, decide
 from pydrm.agent.handles.handle_status import HandleStatus
 from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.outage_log import OutageLog
 from pydrm.agent.handles.run import HandlerFailed
 from pydrm.agent.handles.running_call import Releasing
 from pydrm.agent.handles.watched_run import ClosedEarly
@@ -24,7 +35,7 @@ from pydrm.agent.reconcile import HandleStage
 from pydrm.agent.reports.truncation import Errors, shown
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.failures import Scope
-from pydrm.errors import Fenced, Temporary
+from pydrm.errors import Fenced
 from pydrm.system.backoff import Backoff
 from pydrm.system.clock import Clock
 
@@ -43,6 +54,20 @@ _FAILING_TIMES = 10
 # If there is no other node to try, the resource is given up again after twice as long, up to this interval.
 FAILING_AGAIN_S = 600.0
 
+# Rule 5: how often a rejection doubles the backoff, and the fraction of the ceiling that it waits at least.
+_REJECTION_STEPS = 3
+_REJECTION_PART = 0.7
+_REJECTING_STATUSES = range(400, 404)
+# Policy violation, unauthorized, and the range for private use.
+REJECTING_CLOSE_CODES = frozenset({1008, 3000, *range(4000, 5000)})
+
+# Rule 6: the factor between two waits, of which the first is a second, and their jitter.
+_POLL_FACTOR = 8.0
+_POLL_JITTER = 0.1
+
+# The mean of the first backoff.
+_FIRST_S = 0.05
+
 RETURNED = "the handler returned by itself"
 
 _DEFAULT_CAUSES = {
@@ -53,6 +78,11 @@ _DEFAULT_CAUSES = {
 }
 
 
+def earlier_failures(most: int, failing_s: float) -> int:
+    """Estimate how often a resource has failed on other nodes in *failing_s* seconds, where it had *most* attempts."""
+    return min(most, ceil(log2(max(failing_s / _FIRST_S, 2))))
+
+
 class RetrySchedule:
     """The failures of one handle. Methods take its status, because keeping that would create a reference cycle."""
 
@@ -60,33 +90,43 @@ class RetrySchedule:
         "_clock",
         "_failing_since",
         "_failures",
-        "_gate",
         "_give_up_after",
+        "_is_woken",
+        "_log",
+        "_not_before",
+        "_quarantine_s",
         "_short_lived",
         "_timer",
+        "_wait",
         "backoff",
     )
 
-    def __init__(self, backoff: Backoff, give_up_after: int, clock: Clock, gate: Gate | None) -> None:
+    def __init__(
+        self, backoff: Backoff, give_up_after: int, clock: Clock, quarantine_s: float, log: OutageLog | None
+    ) -> None:
         self.backoff = backoff
         self._give_up_after = give_up_after
         self._clock = clock
-        self._gate = gate
+        self._quarantine_s = quarantine_s
+        self._log = log
+        self._wait: asyncio.Timeout | None = None
+        # The earliest time to which `end_backoff` may shorten the wait, and whether it has been called.
+        self._not_before = inf
+        self._is_woken = False
         self._failures = 0
         self._failing_since: float | None = None
         self._timer: asyncio.TimerHandle | None = None
         # The number of consecutive connections that the application dropped soon after they opened.
         self._short_lived = 0
 
-    def after_error(
-        self, status: HandleStatus, hold: Hold, error: BaseException
-    ) -> tuple[float | None, asyncio.Future[None] | None]:
-        """Report *error*. Return the seconds until the next run, or None for never, and a future that ends the wait."""
+    def after_error(self, status: HandleStatus, hold: Hold, error: BaseException) -> float | None:
+        """Report *error*. Return the seconds until the next run, or None for never."""
+        self._not_before, self._is_woken = inf, self._is_woken and status.opened_at is None
         status.stalled("")
         if isinstance(error, ClosedEarly):
-            return self._closed_early(status), None
+            return self._closed_early(status)
         if isinstance(error, (Fenced, Releasing)):
-            return self.backoff.next_s(), None
+            return self.backoff.next_s()
         failure = HandlerFailed.of(hold, error)
         attempt, error, decision = failure.attempt, failure.error, decide(failure.attempt)
         cause = attempt.cause or _DEFAULT_CAUSES[decision.step]
@@ -97,25 +137,45 @@ class RetrySchedule:
             scope = _scope_of(attempt, error, decision, was_open=status.opened_at is not None)
             status.record_end(attrs.evolve(attempt, scope=scope), is_failure=decision.step is not Step.REOPEN)
         if decision.step is Step.REOPEN:
-            return self._reconnects(status, cause, attempt.wait_s), None
+            return self._reconnects(status, cause, attempt.wait_s)
         if decision.step is Step.STOP:
             self.stop_timer()
             status.report_failure(Condition.FAILED, cause)
-            return None, None
-        delay_s = self._failed(status, cause, logged, decision, hold)
-        if decision.step is Step.MOVE or not isinstance(error, Temporary):
-            return delay_s, None
-        # An explicit delay applies even if the third party recovers.
-        gate = None if decision.is_timed else self._gate
-        return delay_s, attempt.sooner or (gate.recovered_future() if gate is not None else None)
+            return None
+        return self._failed(status, attrs.evolve(attempt, cause=cause), logged, decision, hold)
 
-    def after_restart(self, status: HandleStatus, hold: Hold, why: str) -> tuple[float, None]:
+    def after_restart(self, status: HandleStatus, hold: Hold, why: str) -> float:
         """Like `after_error`, after the handler was stopped by `reconnect`. It has not failed."""
         status.stalled("")
         self._reset_if_stable(status)
         why = hold.redact(why) or _DEFAULT_CAUSES[Step.REOPEN]
         status.report_reconnect(why, 0.0, is_repeated=self._short_lived > 1)
-        return 0.0, None
+        return 0.0
+
+    async def wait(self, delay_s: float | None) -> None:
+        """Sleep for *delay_s* seconds, or forever if it is None, unless `end_backoff` shortens that."""
+        try:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(None) as self._wait:
+                    if self._is_woken:
+                        self.end_backoff()
+                    if delay_s is None:
+                        await asyncio.Event().wait()
+                    elif delay_s > 0:
+                        await self._clock.sleep(delay_s)
+        finally:
+            self._wait, self._is_woken = None, False
+
+    def end_backoff(self) -> bool:
+        """
+        Apply rule 7 to the current wait, or to the next if an attempt that began during the outage is still running.
+
+        Return whether an attempt follows soon.
+        """
+        left_s, self._is_woken = max(self._not_before - self._clock.now(), 0.0), True
+        if self._wait is not None and not self._wait.expired() and left_s < inf:
+            self._wait.reschedule(asyncio.get_running_loop().time() + left_s)
+        return left_s <= DECISION_S
 
     def start_timer(self, status: HandleStatus) -> None:
         """Start the timer that gives the resource up once it has been failing for too long. Idempotent."""
@@ -148,13 +208,13 @@ class RetrySchedule:
         status.give_up(failing_s)
 
     def _failed(
-        self, status: HandleStatus, detail: str, error: BaseException | None, decision: Decision, hold: Hold
+        self, status: HandleStatus, attempt: FailedAttempt, error: BaseException | None, decision: Decision, hold: Hold
     ) -> float:
         """Report a failure; return how many seconds to wait before the next run."""
-        self._reset_if_stable(status)
+        has_worked = self._reset_if_stable(status)
         status.errors = status.errors or Errors()
-        status.errors.record(shown(detail))
-        delay, gives_up = decision.wait_s(self.backoff.next_s), False
+        status.errors.record(shown(attempt.cause))
+        delay, gives_up = decision.wait_s(lambda: self._backoff_s(status, hold, attempt)), False
         if decision.counts:
             self.start_timer(status)
             # Early attempts don't count, or frequent requests for them would cause a quarantine.
@@ -164,11 +224,35 @@ class RetrySchedule:
             delay = max(delay, DECISION_S if gives_up else 0.0)
         else:
             self.stop_timer()
-        status.report_failure(Condition.RETRYING, detail, error, delay)
+        if not decision.is_timed:
+            self._not_before = self._clock.now() + max(decision.min_s, DECISION_S if gives_up else 0.0)
+        warns = self._is_news(status, hold, attempt, has_worked)
+        status.report_failure(Condition.RETRYING, attempt.cause, error, delay, warns=warns)
         if gives_up:
             hold._state.early.postpone(DECISION_S)
             status.give_up()
         return delay
+
+    def _backoff_s(self, status: HandleStatus, hold: Hold, attempt: FailedAttempt) -> float:
+        """Return the next backoff, by rules 4 to 6."""
+        backoff, has_worked = self.backoff, _has_worked(status, hold)
+        backoff.tries += 0 if has_worked else hold._state.earlier_failures
+        hold._state.earlier_failures = 0
+        if attempt.interval_s:
+            least_s = min(_POLL_FACTOR ** min(backoff.tries, 8), attempt.interval_s, self._quarantine_s)
+            return max(backoff.next_s(), least_s * (1 + _POLL_JITTER * backoff.random.random()))
+        if has_worked or not _is_rejected_login(attempt):
+            return backoff.next_s()
+        delay_s = _REJECTION_PART * backoff.ceiling_s + (1 - _REJECTION_PART) * backoff.next_s()
+        backoff.tries += _REJECTION_STEPS - 1
+        return delay_s
+
+    def _is_news(self, status: HandleStatus, hold: Hold, attempt: FailedAttempt, has_worked: bool) -> bool:
+        """Return whether *attempt* is worth a warning."""
+        if self._log is None or status.stage is not HandleStage.LIVE:
+            return status.condition is not Condition.RETRYING
+        place = "the application" if attempt.origin is Origin.APP else status.third_party or hold.resource.kind
+        return self._log.failed(status.key[0], place, (attempt.summary, type(attempt.error)), has_worked=has_worked)
 
     def _reconnects(self, status: HandleStatus, why: str, retry_after_s: float | None) -> float:
         """Return the delay in seconds before a requested reconnect, which doesn't count as a failure."""
@@ -199,6 +283,8 @@ class RetrySchedule:
             self.backoff.reset()
             self._failures = self._short_lived = 0
             status.errors = None
+            if status.hold is not None:
+                status.hold._state.earlier_failures = 0
         return is_stable
 
 
@@ -214,3 +300,13 @@ def _scope_of(attempt: FailedAttempt, error: BaseException, decision: Decision, 
     # Servers drop quiet connections, which then work again.
     is_relapse = is_custom and was_open and decision.counts and not is_lost_connection(error)
     return Scope.HANDLER if is_relapse else attempt.scope
+
+
+def _has_worked(status: HandleStatus, hold: Hold) -> bool:
+    """Return whether the last run did some work, however short it was."""
+    return status.was_stable() or (status.opened_at is not None and is_connectionless(hold.resource.kind))
+
+
+def _is_rejected_login(attempt: FailedAttempt) -> bool:
+    is_rejected = attempt.status in _REJECTING_STATUSES or attempt.close_code in REJECTING_CLOSE_CODES
+    return attempt.denied or (attempt.reached and is_rejected)

@@ -102,3 +102,6 @@ class GroupBudget(Protocol):
 
     def succeeded(self) -> None:
         """Record that the third party accepted a request."""
+
+    def worked(self, begun_at: float) -> None:
+        """Record that a request or a connection that began at *begun_at* has done its work."""

@@ -28,8 +28,9 @@ from itertools import islice
 import attrs
 
 from pydrm.agent.cluster import Cluster, propose_once
+from pydrm.agent.handles.early_attempts import has_schedule
 from pydrm.agent.handles.handle import Handle
-from pydrm.agent.handles.handle_status import STABLE_S
+from pydrm.agent.handles.handle_status import NEXT_ATTEMPT_SHOWN_S, STABLE_S
 from pydrm.agent.handles.hold import Probe
 from pydrm.core.command_table import supports
 from pydrm.core.commands.nodes import Assess
@@ -74,6 +75,7 @@ class _Case:
         in_app: Whether it failed in the application's own code.
         counts: False if that may have been an outage of the application on all nodes.
         healthy_since: When it was opened on another node, or None if it isn't open.
+        keeps_wait: Whether its next holder first waits for the time that this node has set.
         first_try_ms: The first retry time that another node reported for it, or 0.
         is_pending: Whether its next holder has yet to show that it works or fails.
     """
@@ -85,6 +87,7 @@ class _Case:
     at: float
     in_app: bool
     counts: bool
+    keeps_wait: bool
     healthy_since: float | None = None
     first_try_ms: int = 0
     is_pending: bool = True
@@ -147,9 +150,21 @@ class SelfCheck:
             in_app = failure is not None and failure.in_app
             began = now - handle.failing_s
             counts = not in_app or any(case.in_app and _works_elsewhere(case, began) for case in self._cases.values())
+            keeps_wait = bool(record.definition.topics) or (
+                has_schedule(record.definition.kind)
+                and failure is not None
+                and (failure.wait_s or 0) > NEXT_ATTEMPT_SHOWN_S
+            )
             self._cases.pop(resource, None)
             self._cases[resource] = _Case(
-                resource, third_party, handle.detail or "failed", handle.hold._state.probe, now, in_app, counts
+                resource,
+                third_party,
+                handle.detail or "failed",
+                handle.hold._state.probe,
+                now,
+                in_app,
+                counts,
+                keeps_wait,
             )
             if len(self._cases) > _CASES_MAX:
                 del self._cases[next(iter(self._cases))]
@@ -222,7 +237,7 @@ class SelfCheck:
     def _fails(self, resource: str, holder: Holder) -> bool:
         """Return whether *holder* has failed itself. At first, a poll is still retrying after this node's failure."""
         case = self._cases.get(resource)
-        if case is not None and holder.next_try_ms:
+        if case is not None and case.keeps_wait and holder.next_try_ms:
             case.first_try_ms = case.first_try_ms or holder.next_try_ms
             if holder.next_try_ms == case.first_try_ms:
                 return False

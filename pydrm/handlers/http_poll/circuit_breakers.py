@@ -15,7 +15,8 @@ that is down. Each node has its own breakers, because a host may be unreachable 
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
+from typing import Any
 
 import attrs
 
@@ -80,6 +81,10 @@ class CircuitBreakers:
         """Record that *url* at *host* responded."""
         self._circuits.pop((host, ""), None)
         self._circuits.pop((host, url), None)
+
+    def close(self, has_recovered: Callable[[Any], bool]) -> None:
+        """Close the breakers of each host that *has_recovered*, and those of its URLs."""
+        self._circuits = {key: circuit for key, circuit in self._circuits.items() if not has_recovered(key[0])}
 
     def failed_behind(self, host: Hashable, url: str, now: float, failure: FailedAttempt) -> None:
         """Record that *host* accepted a connection, but *url* did not respond or returned a server error."""

@@ -65,7 +65,8 @@ class RedisLink:
         except BaseException as error:
             await connection.abort()
             if isinstance(error, (AuthenticationError, ResponseError)):
-                raise CommandRefused(f"{address}: {error}", "the login or the database") from error
+                denied = isinstance(error, AuthenticationError)
+                raise CommandRefused(f"{address}: {error}", "the login or the database", denied=denied) from error
             if isinstance(error, (RedisError, OSError)):
                 cause = f"{address} cannot be reached: {str(error) or 'timed out'}"
                 lost = ConnectionLost(cause, FailedAttempt(cause).after(error))

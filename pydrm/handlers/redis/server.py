@@ -144,10 +144,10 @@ class ConnectionLost(Temporary):
 class CommandRefused(Temporary):
     """The server replied with an error."""
 
-    def __init__(self, message: str, rejected: str = "a command") -> None:
+    def __init__(self, message: str, rejected: str = "a command", *, denied: bool = False) -> None:
         super().__init__(message)
         brief = f"the server rejected {rejected}"
-        FailedAttempt(message, reached=True, arose=Origin.THIRD_PARTY, brief=brief).attach(self)
+        FailedAttempt(message, reached=True, denied=denied, arose=Origin.THIRD_PARTY, brief=brief).attach(self)
 
 
 class Moved(CommandRefused):

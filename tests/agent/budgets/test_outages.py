@@ -10,8 +10,9 @@ from typing import Any
 import pytest
 
 from pydrm.agent.budgets import reconnect_spread as losses
-from pydrm.agent.budgets.outages import RECOVERY_CONFIRM_S, HostHealth
+from pydrm.agent.budgets.host_health import HostHealth
 from pydrm.agent.handles.hold import Hold
+from pydrm.agent.outages import CONFIRM_S
 from pydrm.core.state.records.assignments import Assignment, Condition, Holder, Phase
 from pydrm.core.state.records.definitions import Definition, Record
 from pydrm.errors import Temporary
@@ -90,7 +91,7 @@ def test_all_resources_reopen_with_the_first_if_the_host_is_known_healthy() -> N
 
         third_party.is_away = False
         await until(lambda: any(agents.is_open(id) for id in numbered(10) if agents.assignment(id).holder))
-        await asyncio.sleep(RECOVERY_CONFIRM_S / 2)
+        await asyncio.sleep(CONFIRM_S / 2)
 
         assert agents.is_open(*numbered(10))
         leading.cancel()

@@ -144,15 +144,15 @@ def test_all_resources_reconnect_with_the_first(tmp_path: Path) -> None:
     """None waits for its own backoff, which grows during the outage."""
 
     async def scenario(server: Server, publisher: Any, inbox: Inbox) -> None:
-        many = [Held(inbox.kind, resource(server, f"r{n}", channels=[f"c{n}"]), token=n) for n in range(1, 11)]
-        await until(lambda: all(held.is_open for held in many))
-        for held in many[1:]:
-            held.handle._retries.backoff.base_s = held.handle._retries.backoff.cap_s = 1000.0
-        await asyncio.to_thread(server.kill)
-        await until(lambda: all(held.handle.condition is Condition.RETRYING for held in many))
-        await asyncio.to_thread(server.start)
-        await until(lambda: all(held.is_open for held in many))
-        await asyncio.gather(*(held.release() for held in many))
+        async with ResourceManager(cluster="orders", node="a", give_up_after=0) as drm:
+            await drm.add([resource(server, f"r{n}", channels=f"c{n}", on_message=None) for n in range(30)])
+            await until(lambda: all(row["state"] == "open" for row in drm.resources()))
+            for handle in drm._running().agent._handles.all()[1:]:
+                handle._retries.backoff.base_s = handle._retries.backoff.cap_s = 1e9
+            await asyncio.to_thread(server.kill)
+            await until(lambda: all(row["state"] == "retrying" for row in drm.resources()))
+            await asyncio.to_thread(server.start)
+            await until(lambda: all(row["state"] == "open" for row in drm.resources()))
 
     run_scenario(tmp_path, scenario)
 
