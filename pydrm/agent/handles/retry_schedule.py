@@ -61,9 +61,11 @@ _REJECTING_STATUSES = range(400, 404)
 # Policy violation, unauthorized, and the range for private use.
 REJECTING_CLOSE_CODES = frozenset({1008, 3000, *range(4000, 5000)})
 
-# Rule 6: the factor between two waits, of which the first is a second, and their jitter.
+# Rule 6: the factor between two waits, of which the first is a second.
 _POLL_FACTOR = 8.0
-_POLL_JITTER = 0.1
+
+# How much longer the waits of both rules may be.
+_JITTER = 0.2
 
 # The mean of the first backoff.
 _FIRST_S = 0.05
@@ -239,12 +241,13 @@ class RetrySchedule:
         backoff.tries += 0 if has_worked else hold._state.earlier_failures
         hold._state.earlier_failures = 0
         if attempt.interval_s:
-            least_s = min(_POLL_FACTOR ** min(backoff.tries, 8), attempt.interval_s, self._quarantine_s)
-            return max(backoff.next_s(), least_s * (1 + _POLL_JITTER * backoff.random.random()))
-        if has_worked or not _is_rejected_login(attempt):
+            least_s, steps = min(_POLL_FACTOR ** min(backoff.tries, 8), attempt.interval_s, self._quarantine_s), 1
+        elif _is_rejected_login(attempt) and not has_worked:
+            least_s, steps = _REJECTION_PART * backoff.ceiling_s, _REJECTION_STEPS
+        else:
             return backoff.next_s()
-        delay_s = _REJECTION_PART * backoff.ceiling_s + (1 - _REJECTION_PART) * backoff.next_s()
-        backoff.tries += _REJECTION_STEPS - 1
+        delay_s = max(backoff.next_s(), least_s * (1 + _JITTER * backoff.random.random()))
+        backoff.tries += steps - 1
         return delay_s
 
     def _is_news(self, status: HandleStatus, hold: Hold, attempt: FailedAttempt, has_worked: bool) -> bool:
@@ -252,7 +255,8 @@ class RetrySchedule:
         if self._log is None or status.stage is not HandleStage.LIVE:
             return status.condition is not Condition.RETRYING
         place = "the application" if attempt.origin is Origin.APP else status.third_party or hold.resource.kind
-        return self._log.failed(status.key[0], place, (attempt.summary, type(attempt.error)), has_worked=has_worked)
+        way = (attempt.summary, type(attempt.error).__qualname__)
+        return self._log.failed(status.key[0], place, way, has_worked=has_worked)
 
     def _reconnects(self, status: HandleStatus, why: str, retry_after_s: float | None) -> float:
         """Return the delay in seconds before a requested reconnect, which doesn't count as a failure."""
