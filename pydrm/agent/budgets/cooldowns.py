@@ -144,6 +144,11 @@ class Cooldowns:
         if (last := self._last.get(group)) is not None:
             self._last[group] = last.after_work(begun_at)
 
+    def awaits(self, group: str, begun_at: float) -> bool:
+        """Return whether `worked` would have any effect."""
+        last = self._last.get(group, NO_COOLDOWN)
+        return last.after_work(begun_at) is not last
+
     def heard(self, group: str, seconds: float, number: int = 0) -> None:
         """Record that some node started a cooldown of *seconds* for *group*. Each *number* is counted once."""
         known = self._last.get(group)

@@ -90,6 +90,7 @@ class Gate(msgspec.Struct, eq=False):
         rejected: Whether this resource has been rate limited since its last success.
         untried: Whether it has yet to succeed. False for a webhook or a moved poll, which open without a request.
         own_wait: Its last wait after an overload without a delay, while other resources were open.
+        entered_at: When the handle was last allowed to connect.
         inside: Whether the handle may have an open connection.
         returns_permit: Whether the next attempt is too far off for the handle to keep its permit.
         overlaps: Whether the handle may connect while the previous holder is still connected.
@@ -112,6 +113,7 @@ class Gate(msgspec.Struct, eq=False):
     rejected: bool = False
     untried: bool = True
     own_wait: LastCooldown = NO_COOLDOWN
+    entered_at: float = -inf
     inside: bool = False
     returns_permit: bool = False
     overlaps: bool = False
@@ -140,7 +142,7 @@ class Gate(msgspec.Struct, eq=False):
         """
         self.returns_permit = False
         await self._limiter.enter(self, on_wait, on_ready)
-        self.inside = True
+        self.inside, self.entered_at = True, self._limiter.now()
         self._limiter.permits.count_if_open(self)
 
     def record_healthy(self) -> None:
@@ -367,6 +369,9 @@ class Limiter:
 
     # --- called by gates ---------------------------------------------------------------------------------------------
 
+    def now(self) -> float:
+        return self._clock.now()
+
     async def enter(self, gate: Gate, on_wait: Callable[[str], None], on_ready: Callable[[], None]) -> None:
         """See `Gate.enter`."""
         if gate.former is not None and gate.only_requests and gate.in_cooldown:
@@ -585,6 +590,7 @@ class Limiter:
         elif not self.in_cooldown(name):
             if spares_others and (gate.others_work or self._host_health.work(host, gate.key[0])):
                 return self._wait_alone(gate)
+            self._record_work_of_connections(gate)
             self.cooldowns.begin_default(name, reason)
         # Responses during a wide cooldown don't extend it, or the resources that wait for it might never get a turn.
         if gate.wide and not self.in_cooldown(gate.wide) and self.widening.rejected(host, gate.scope):
@@ -593,6 +599,21 @@ class Limiter:
         if seconds is not None:
             return seconds
         return max(self.cooldowns.left_s(name) - _REQUEUE_LEAD_S, _REQUEUE_LEAD_S)
+
+    def _record_work_of_connections(self, rejected: Gate) -> None:
+        """Look for work by the connections that share the cooldowns of *rejected*. Reporting it would slow messages."""
+        is_alone = rejected.scope not in ("", rejected.group)
+        gates = [rejected] if is_alone else self._of_group.get(rejected.group, {}).values()
+        name = rejected.scope or rejected.cooldown_key
+        for gate in gates:
+            if (
+                gate.works
+                and (gate.scope or gate.cooldown_key) == name
+                and self.cooldowns.awaits(name, gate.entered_at)
+            ):
+                status = self._status_of(gate.key, gate.token)
+                if status is not None and status.has_worked:
+                    gate.worked(gate.entered_at)
 
     def _wait_alone(self, gate: Gate) -> float:
         """Return how long only *gate* waits. Concurrent requests that are all rejected double that once."""

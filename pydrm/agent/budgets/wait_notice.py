@@ -16,6 +16,9 @@ class Detailed(Protocol):
 
     own_detail: str
 
+    @property
+    def has_worked(self) -> bool: ...
+
     def set_detail(self, detail: str) -> None: ...
 
 

@@ -138,6 +138,11 @@ class HandleStatus:
         return self.condition is Condition.OPEN and not self.stall
 
     @property
+    def has_worked(self) -> bool:
+        """Whether it has an open connection that has done more than greet."""
+        return Scope.SESSION in self._proven()
+
+    @property
     def third_party(self) -> str:
         """The name of its third party, or "" if that is unknown."""
         return self._gate.cooldown_key if self._gate is not None else ""
@@ -299,6 +304,8 @@ class HandleStatus:
             if self.hold is not None:
                 self._record_open(self.hold)
         if condition is not Condition.OPEN and self.condition is Condition.OPEN and self.hold is not None:
+            if self._gate is not None and self.has_worked:
+                self._gate.worked(self._gate.entered_at)
             self._messages_before = self.hold._state.meter.messages
         if condition is not Condition.OPEN:
             self.proven = False

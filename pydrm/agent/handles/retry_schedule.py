@@ -58,8 +58,6 @@ FAILING_AGAIN_S = 600.0
 _REJECTION_STEPS = 3
 _REJECTION_PART = 0.7
 _REJECTING_STATUSES = range(400, 404)
-# Policy violation, unauthorized, and the range for private use.
-REJECTING_CLOSE_CODES = frozenset({1008, 3000, *range(4000, 5000)})
 
 # Rule 6: the factor between two waits, of which the first is a second.
 _POLL_FACTOR = 8.0
@@ -237,8 +235,10 @@ class RetrySchedule:
 
     def _backoff_s(self, status: HandleStatus, hold: Hold, attempt: FailedAttempt) -> float:
         """Return the next backoff, by rules 4 to 6."""
-        backoff, has_worked = self.backoff, _has_worked(status, hold)
-        backoff.tries += 0 if has_worked else hold._state.earlier_failures
+        # A poll or a source is only open after a success.
+        has_polled = status.opened_at is not None and is_connectionless(hold.resource.kind)
+        backoff, has_worked = self.backoff, has_polled or status.has_worked or status.was_stable()
+        backoff.tries += 0 if has_worked or hold._state.work.verdict.worked else hold._state.earlier_failures
         hold._state.earlier_failures = 0
         if attempt.interval_s:
             least_s, steps = min(_POLL_FACTOR ** min(backoff.tries, 8), attempt.interval_s, self._quarantine_s), 1
@@ -287,8 +287,6 @@ class RetrySchedule:
             self.backoff.reset()
             self._failures = self._short_lived = 0
             status.errors = None
-            if status.hold is not None:
-                status.hold._state.earlier_failures = 0
         return is_stable
 
 
@@ -306,11 +304,6 @@ def _scope_of(attempt: FailedAttempt, error: BaseException, decision: Decision, 
     return Scope.HANDLER if is_relapse else attempt.scope
 
 
-def _has_worked(status: HandleStatus, hold: Hold) -> bool:
-    """Return whether the last run did some work, however short it was."""
-    return status.was_stable() or (status.opened_at is not None and is_connectionless(hold.resource.kind))
-
-
 def _is_rejected_login(attempt: FailedAttempt) -> bool:
-    is_rejected = attempt.status in _REJECTING_STATUSES or attempt.close_code in REJECTING_CLOSE_CODES
+    is_rejected = attempt.status in _REJECTING_STATUSES or attempt.scope is Scope.SESSION
     return attempt.denied or (attempt.reached and is_rejected)
