@@ -24,6 +24,7 @@ __all__ = [
     "IDLE_TIMEOUT_S",
     "LINES_TYPES",
     "CheckpointChange",
+    "Discard",
     "Event",
     "EventToPublish",
     "Group",
@@ -121,11 +122,17 @@ class Replay(msgspec.Struct, forbid_unknown_fields=True):
     event_ids: list[str] | None = None
 
 
+class Discard(Replay):
+    waiting: bool = False
+
+
 class EventToPublish(msgspec.Struct, forbid_unknown_fields=True):
     topic: str
     payload: Any
     event_id: str | None = None
     base64: bytes | None = None
+    to: str | None = None
+    content_type: str | None = None
 
     @property
     def content(self) -> Any:

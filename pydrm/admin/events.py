@@ -6,7 +6,7 @@ import attrs
 from aiohttp import web
 
 from pydrm.admin.answers import MANAGER, answer
-from pydrm.admin.bodies import EventToPublish, Replay, body, timeout_of
+from pydrm.admin.bodies import Discard, EventToPublish, Replay, body, timeout_of
 
 __all__ = ["ROUTES"]
 
@@ -18,13 +18,27 @@ async def _publish(request: web.Request) -> web.Response:
     timeout = timeout_of(request)
     event = await body(request, EventToPublish, '{"topic": "...", "payload": ..., "event_id": "..."}')
     manager = request.app[MANAGER]
-    published = await manager.publish(event.topic, event.content, event_id=event.event_id, timeout=timeout)
+    published = await manager.publish(
+        event.topic,
+        event.content,
+        event_id=event.event_id,
+        to=event.to,
+        content_type=event.content_type,
+        timeout=timeout,
+    )
     return answer(attrs.asdict(published))
 
 
 @ROUTES.get("/v1/webhooks/failed")
 async def _failed(request: web.Request) -> web.Response:
     failed = await request.app[MANAGER].webhooks.failed(request.query.get("resource"))
+    return answer([attrs.asdict(row) for row in failed])
+
+
+# Not a query parameter, which an older node would ignore.
+@ROUTES.get("/v1/webhooks/waiting")
+async def _waiting(request: web.Request) -> web.Response:
+    failed = await request.app[MANAGER].webhooks.failed(request.query.get("resource"), waiting=True)
     return answer([attrs.asdict(row) for row in failed])
 
 
@@ -39,7 +53,7 @@ async def _replay(request: web.Request) -> web.Response:
 @ROUTES.post("/v1/webhooks/discard")
 async def _discard(request: web.Request) -> web.Response:
     timeout = timeout_of(request)
-    params = await body(request, Replay, '{"resource": ..., "event_ids": [...]}')
+    params = await body(request, Discard, '{"resource": ..., "event_ids": [...]}')
     webhooks = request.app[MANAGER].webhooks
-    count = await webhooks.discard(params.resource, event_ids=params.event_ids, timeout=timeout)
+    count = await webhooks.discard(params.resource, event_ids=params.event_ids, waiting=params.waiting, timeout=timeout)
     return answer({"discarded": count})

@@ -75,10 +75,15 @@ class ManagerSettings(Protocol):
 
 
 class ManagerWebhooks(Protocol):
-    async def failed(self, resource: str | None = None) -> Sequence[Any]: ...
+    async def failed(self, resource: str | None = None, *, waiting: bool = False) -> Sequence[Any]: ...
 
     async def discard(
-        self, resource: str | None = None, *, event_ids: Sequence[str] | None = None, timeout: float = 10
+        self,
+        resource: str | None = None,
+        *,
+        event_ids: Sequence[str] | None = None,
+        waiting: bool = False,
+        timeout: float = 10,
     ) -> int: ...
 
     async def replay(
@@ -138,7 +143,14 @@ class Manager(Protocol):
     async def remove(self, *ids: str, timeout: float) -> list[str]: ...
 
     async def publish(
-        self, topic: str, payload: Json, *, event_id: str | None = None, timeout: float = 10
+        self,
+        topic: str,
+        payload: object,
+        *,
+        event_id: str | None = None,
+        to: str | None = None,
+        content_type: str | None = None,
+        timeout: float = 10,
     ) -> Publication: ...
 
     async def pause(self, *ids: str, reason: str, timeout: float) -> list[str]: ...

@@ -41,6 +41,7 @@ _PATHS = {
     "/v1/status",
     "/v1/watch",
     "/v1/webhooks/failed",
+    "/v1/webhooks/waiting",
 }
 
 _HIDDEN = "[details hidden]"

@@ -204,12 +204,18 @@ class Webhooks:
     def __init__(self, nodes: Nodes) -> None:
         self._nodes = nodes
 
-    def failed(self, resource: str | Resource | None = None) -> list[FailedDelivery]:
-        """Return the failed deliveries of the webhook *resource*, or of all webhooks, oldest first."""
+    def failed(self, resource: str | Resource | None = None, *, waiting: bool = False) -> list[FailedDelivery]:
+        """
+        Return the failed deliveries of the webhook *resource*, or of all webhooks, oldest first.
+
+        Args:
+            waiting: Return those that are still being retried, instead of the dead letters. Needs *resource*.
+        """
         from pydrm.results import FailedDelivery
 
         query = f"?resource={quote(id_of(resource), safe='')}" if resource is not None else ""
-        return [FailedDelivery(**row) for row in self._nodes.get(f"/v1/webhooks/failed{query}")]
+        path = "/v1/webhooks/waiting" if waiting else "/v1/webhooks/failed"
+        return [FailedDelivery(**row) for row in self._nodes.get(path + query)]
 
     def replay(
         self,
@@ -237,6 +243,7 @@ class Webhooks:
         resource: str | Resource | None = None,
         *,
         event_ids: Sequence[str] | None = None,
+        waiting: bool = False,
         timeout: Timeout = CLIENT_DEFAULT,
     ) -> int:
         """
@@ -244,13 +251,16 @@ class Webhooks:
 
         Args:
             event_ids: Only delete the deliveries of these events.
+            waiting: Also delete them if they are waiting for an attempt. A request in flight may still arrive. Needs
+                *resource*, *event_ids* and protocol 6.
 
         Raises:
             Unavailable: No quorum before the timeout. Some deliveries may still be deleted; retry the call.
         """
         id = None if resource is None else id_of(resource)
         body = {"resource": id, "event_ids": None if event_ids is None else list(event_ids)}
-        response = self._nodes.post("/v1/webhooks/discard", body, timeout, is_retryable=False)
+        options = {"waiting": True} if waiting else {}  # older nodes reject this field
+        response = self._nodes.post("/v1/webhooks/discard", body | options, timeout, is_retryable=False)
         return int(response.value["discarded"])
 
 

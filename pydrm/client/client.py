@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import json
 import os
 import re
 import time
@@ -70,7 +71,7 @@ class Client:
     Given several addresses, the client fails over to the next node when one doesn't respond. Calls that aren't
     idempotent are not retried if the first node may have received them: `send`, `reconnect`, `force_release`,
     `set_checkpoint`, `clear_checkpoint`, `webhooks.replay`, `webhooks.discard`, `replicas.init`, `replicas.recover`
-    and `publish` without an `event_id` raise `Unavailable` instead.
+    and `publish` with `to` or without an `event_id` raise `Unavailable` instead.
 
     Args:
         admin: The admin API address of one or more nodes: http://host:port, host:port, or a local port. A URL may have
@@ -266,30 +267,50 @@ class Client:
         return Refreshed(response["withheld"], response["detail"])
 
     def publish(
-        self, topic: str, payload: bytes | str | Json, *, event_id: str | None = None, timeout: Timeout = CLIENT_DEFAULT
+        self,
+        topic: str,
+        payload: object,
+        *,
+        event_id: str | None = None,
+        to: str | Resource | None = None,
+        content_type: str | None = None,
+        timeout: Timeout = CLIENT_DEFAULT,
     ) -> Publication:
         """
         Publish an event, which the cluster delivers to every webhook with a matching topic.
 
         Args:
             topic: Dot-separated words, such as "orders.created".
-            payload: Bytes, a string, or JSON values; at most 262,144 bytes.
+            payload: Bytes, a string, or JSON values; at most 262,144 bytes. JSON values may include dataclasses, enums,
+                dates, times, `UUID` and `Decimal`.
             event_id: The id that receivers see. It makes the call idempotent. You can generate one with
                 `pydrm.event_id`.
+            to: The only webhook that gets the event, whatever its topics. Each such call sends the event, even with a
+                known *event_id*, and doesn't make a later event a duplicate. Needs protocol 6.
+            content_type: The media type, such as "application/json" for JSON that is already serialized.
 
         Raises:
             ConfigurationError: The topic, payload or id is invalid; nothing was published.
-            ClusterRefused: The cluster has no room for the event (reason "full"), or too many webhooks match
-                ("invalid").
+            ClusterRefused: The cluster has no room for the event (reason "full"), too many webhooks match
+                ("invalid"), or *to* is not a webhook ("not-found").
             Unavailable: No quorum before the timeout. The event may still be published; retry the call if it has an
                 *event_id*.
         """
         from pydrm.results import Publication
+        from pydrm.text.payloads import JSON, encode_payload
 
-        event: dict[str, object] = {"topic": topic, "payload": payload, "event_id": event_id}
-        if isinstance(payload, (bytes, bytearray, memoryview)):
-            event |= {"payload": None, "base64": base64.b64encode(payload).decode()}
-        response = self._nodes.post("/v1/events", event, timeout, is_retryable=event_id is not None)
+        body, media_type = encode_payload(payload, content_type)
+        # Older nodes reject fields that they don't know, so those are sent only if they are needed.
+        event: dict[str, object] = {"topic": topic, "payload": None, "event_id": event_id}
+        if content_type is not None or (media_type == JSON and body.startswith(b'"')):
+            event["content_type"] = media_type
+        if "content_type" in event or isinstance(payload, (bytes, bytearray, memoryview)):
+            event["base64"] = base64.b64encode(body).decode()
+        else:
+            event["payload"] = payload if isinstance(payload, str) else json.loads(body)
+        if to is not None:
+            event["to"] = id_of(to)
+        response = self._nodes.post("/v1/events", event, timeout, is_retryable=event_id is not None and to is None)
         return Publication(**response.value)
 
     def send(self, id: str | Resource, data: str | bytes, *, timeout: Timeout = CLIENT_DEFAULT) -> Delivered:

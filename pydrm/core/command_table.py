@@ -28,8 +28,10 @@ from pydrm.core.decide.decision import Decision
 from pydrm.core.decide.event_store import (
     decide_claim,
     decide_discard,
+    decide_discard_waiting,
     decide_forget,
     decide_publish,
+    decide_publish_to,
     decide_replay,
     decide_settle,
 )
@@ -151,6 +153,8 @@ COMMANDS: dict[type[Command], Row] = {
     resources.RemoveConfigured: Row(58, decide_remove_configured, Since.APPLY_ON_DEPLOY, Moves.FEW),
     settings.NoteFounding: Row(70, decide_record_bootstrap, Since.BOOTSTRAP_HISTORY, Moves.NONE),
     event_store.DiscardDeliveries: Row(85, decide_discard, Since.DISCARD_DEAD_LETTERS, Moves.NONE),
+    event_store.PublishTo: Row(86, decide_publish_to, Since.PUBLISH_TO, Moves.NONE),
+    event_store.DiscardWaiting: Row(87, decide_discard_waiting, Since.DISCARD_WAITING, Moves.NONE),
 }
 
 

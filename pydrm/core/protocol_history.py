@@ -70,3 +70,5 @@ class Since:
     STEADY_BALANCE = 6  # resources that were given up don't cause others to move
     SELF_PAUSE_IS_FAILING = 6  # a webhook that pauses itself keeps its failure record
     ADDRESS_GUARD = 6  # every node enforces the field of this name
+    DISCARD_WAITING = 6  # a delivery can be given up before it is a dead letter
+    PUBLISH_TO = 6  # an event can name its only receiver

@@ -108,7 +108,14 @@ class RecordedHold(Hold):
         return self._blocking
 
     async def publish(
-        self, topic: str, payload: bytes | str | Json, *, event_id: str | None = None, timeout: float = 10
+        self,
+        topic: str,
+        payload: object,
+        *,
+        event_id: str | None = None,
+        to: str | Resource | None = None,
+        content_type: str | None = None,
+        timeout: float = 10,
     ) -> Publication:
         if not self.valid:
             raise Fenced(f"resource {self.resource.id!r} is no longer held")

@@ -124,11 +124,16 @@ class FakeWebhooks:
         ]
         self.replayed: list[tuple[str | None, list[str] | None]] = []
 
-    async def failed(self, resource: str | None = None) -> list[FailedDelivery]:
+    async def failed(self, resource: str | None = None, *, waiting: bool = False) -> list[FailedDelivery]:
         return [row for row in self.dead if resource in (None, row.resource)]
 
     async def discard(
-        self, resource: str | None = None, *, event_ids: Sequence[str] | None = None, timeout: float = 10
+        self,
+        resource: str | None = None,
+        *,
+        event_ids: Sequence[str] | None = None,
+        waiting: bool = False,
+        timeout: float = 10,
     ) -> int:
         gone = [row for row in await self.failed(resource) if event_ids is None or row.event_id in event_ids]
         self.dead = [row for row in self.dead if row not in gone]
@@ -181,7 +186,14 @@ class FakeManager:
         self.settings = FakeSettings(self._record)
 
     async def publish(
-        self, topic: str, payload: Any, *, event_id: str | None = None, timeout: float = 10
+        self,
+        topic: str,
+        payload: object,
+        *,
+        event_id: str | None = None,
+        to: str | None = None,
+        content_type: str | None = None,
+        timeout: float = 10,
     ) -> Publication:
         self._record(timeout)
         self.published.append((topic, payload))

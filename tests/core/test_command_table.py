@@ -68,7 +68,9 @@ def test_every_command_has_a_row():
     for module in pkgutil.iter_modules(commands.__path__, f"{commands.__name__}."):
         importlib.import_module(module.name)
 
-    assert set(COMMANDS) == {one for one in Command.__subclasses__() if one.__module__.startswith("pydrm.")}
+    defined = {one for base in (Command, *COMMANDS) for one in base.__subclasses__()}
+
+    assert set(COMMANDS) == {one for one in defined if one.__module__.startswith("pydrm.")}
 
 
 def test_every_row_names_the_decider_of_its_command():

@@ -39,6 +39,9 @@ class DueDeliveries:
             case DeliveryChanged(delivery=delivery):
                 self._record_delivery(delivery, now)
             case DeliveryDropped(resource=resource, event=event):
+                if resource in self.watched and event in self._due_at.get(resource, ()):
+                    # Its holder is waiting for the retry, and an ordered subscription can continue now.
+                    self._news.append(Delivery(resource, event))
                 self._drop_delay(resource, event)
             case SubscriptionEnded(resource=resource):
                 self._due_at.pop(resource, None)
@@ -65,7 +68,7 @@ class DueDeliveries:
                         self._news.append(delivery)
 
     def news(self) -> list[Delivery]:
-        """Return the deliveries of watched subscriptions that became due, or due after a delay, since the last call."""
+        """Return the deliveries of watched subscriptions whose due time was set or cancelled since the last call."""
         news, self._news = self._news, []
         return news
 

@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable
 from hashlib import sha256
 
 from pydrm.agent.cluster import Proposer
 from pydrm.agent.reports.rejection import error_of
-from pydrm.core.commands.event_store import Publish, Publisher
+from pydrm.core.commands.event_store import Publish, Publisher, PublishTo
 from pydrm.core.state.indexes.topics import topic_problem
 from pydrm.core.state.records.events import EVENT_ID_CHARACTERS_MAX, PAYLOAD_BYTES_MAX
-from pydrm.core.state.records.resource import Json
+from pydrm.core.state.records.resource import Resource
 from pydrm.core.state.responses import Done, Reason
 from pydrm.errors import ConfigurationError, Fenced
 from pydrm.results import Publication
+from pydrm.text.payloads import encode_payload
 
 __all__ = ["Publication", "Publishing", "event_id"]
 
@@ -54,19 +54,26 @@ class Publishing:
     async def publish(
         self,
         topic: str,
-        payload: bytes | str | Json,
+        payload: object,
         *,
         event_id: str | None,
+        to: str | Resource | None = None,
+        content_type: str | None = None,
         by: Publisher | None,
         timeout: float,
     ) -> Publication:
         """See `ResourceManager.publish`."""
-        body, content_type = _body(payload)
+        body, content_type = encode_payload(payload, content_type)
+        if len(body) > PAYLOAD_BYTES_MAX:
+            raise ConfigurationError(f"has {len(body)} bytes, more than {PAYLOAD_BYTES_MAX}", field="payload")
         id = f"evt_{self._new_id()}" if event_id is None else _checked_id(event_id)
         problem = topic_problem(topic) if isinstance(topic, str) else "must be a string"
         if problem:
             raise ConfigurationError(f"{topic!r} {problem}", field="topic")
-        command = Publish(id, topic, body, content_type, known=event_id is not None, by=by)
+        if to is None:
+            command = Publish(id, topic, body, content_type, known=event_id is not None, by=by)
+        else:
+            command = PublishTo(id, topic, body, content_type, by=by, to=_receiver_id(to))
         response = await self._proposer.propose(command, timeout=max(timeout, 0.0))
         if isinstance(response, Done):
             return Publication(id, response.created, bool(response.unchanged))
@@ -75,27 +82,11 @@ class Publishing:
         raise error_of(response, request="publishing it")
 
 
-def _body(payload: bytes | str | Json) -> tuple[bytes, str]:
-    if isinstance(payload, (bytes, bytearray, memoryview)):
-        body, content_type = bytes(payload), "application/octet-stream"
-    elif isinstance(payload, str):
-        body, content_type = _encoded(payload), "text/plain; charset=utf-8"
-    else:
-        try:
-            text = json.dumps(payload, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
-        except (TypeError, ValueError, RecursionError) as error:
-            raise ConfigurationError(f"must be bytes, a string or JSON values: {error}", field="payload") from None
-        body, content_type = _encoded(text), "application/json"
-    if len(body) > PAYLOAD_BYTES_MAX:
-        raise ConfigurationError(f"has {len(body)} bytes, more than {PAYLOAD_BYTES_MAX}", field="payload")
-    return body, content_type
-
-
-def _encoded(text: str) -> bytes:
-    try:
-        return text.encode()
-    except UnicodeEncodeError as error:
-        raise ConfigurationError(f"is not valid Unicode: {error}", field="payload") from None
+def _receiver_id(to: str | Resource) -> str:
+    id = to.id if isinstance(to, Resource) else to
+    if not isinstance(id, str) or not id:
+        raise ConfigurationError(f"must be the id of a webhook, not {to!r}", field="to")
+    return id
 
 
 def _checked_id(id: str) -> str:

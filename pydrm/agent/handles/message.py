@@ -102,7 +102,14 @@ class Message:
         self._own_connection().fail(error)
 
     async def publish(
-        self, topic: str, payload: bytes | str | Json, *, event_id: str | None = None, timeout: Timeout = 10
+        self,
+        topic: str,
+        payload: object,
+        *,
+        event_id: str | None = None,
+        to: str | Resource | None = None,
+        content_type: str | None = None,
+        timeout: Timeout = 10,
     ) -> Publication:
         """
         Publish an event derived from this message, but only while the hold is valid; see `Hold.publish`.
@@ -110,7 +117,9 @@ class Message:
         In contrast, `ResourceManager.publish` publishes even if another node has taken over the resource and may
         already have published the same event.
         """
-        return await self.hold.publish(topic, payload, event_id=event_id, timeout=seconds_of(timeout))
+        return await self.hold.publish(
+            topic, payload, event_id=event_id, to=to, content_type=content_type, timeout=seconds_of(timeout)
+        )
 
     def _own_connection(self) -> MessageConnection:
         if self._connection is None:

@@ -6,6 +6,7 @@ import argparse
 import json
 import sys
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 import attrs
@@ -29,14 +30,18 @@ def configure_webhooks(parser: argparse.ArgumentParser) -> None:
     publish.add_argument("topic", metavar="TOPIC", help="dot-separated words")
     publish.add_argument("payload", metavar="JSON", help="- reads stdin")
     publish.add_argument("--id", metavar="ID", help="the event's id; publishing the same id again does nothing")
+    publish.add_argument("--to", metavar="WEBHOOK", help="send it only to this webhook, even if its id is known")
+    publish.add_argument("--content-type", metavar="TYPE", help="send the payload unchanged, with this media type")
     failed = actions.add_parser("failed", help="list deliveries that are no longer retried, oldest first")
     failed.add_argument("resource", metavar="WEBHOOK", nargs="?", help="only deliveries of this webhook")
+    failed.add_argument("--waiting", action="store_true", help="list those of WEBHOOK that are still being retried")
     replay = actions.add_parser("replay", help="retry failed deliveries; the receiver may get an event twice")
     discard = actions.add_parser("discard", help="delete failed deliveries; this cannot be undone")
     for action in (replay, discard):
         action.add_argument("resource", metavar="WEBHOOK", nargs="?", help="only deliveries of this webhook")
         action.add_argument("--event", metavar="ID", action="append", help="only this event; may be repeated")
         action.add_argument("--all", action="store_true", help="required without WEBHOOK and --event")
+    discard.add_argument("--waiting", action="store_true", help="also if still being retried; needs WEBHOOK, --event")
     for action in (failed, replay, discard, publish):
         add_client_options(action, listing=action is failed)
 
@@ -49,13 +54,14 @@ def run_webhooks(arguments: argparse.Namespace) -> Exit:
         case "replay":
             return _change(arguments, client.webhooks.replay, "replayed", "will be retried")
         case "discard":
-            return _change(arguments, client.webhooks.discard, "discarded", "discarded")
+            discard = partial(client.webhooks.discard, waiting=arguments.waiting)
+            return _change(arguments, discard, "discarded", "discarded")
         case _:
             return _publish(arguments, client)
 
 
 def _show_failed(arguments: argparse.Namespace, client: Client) -> None:
-    deliveries = client.webhooks.failed(arguments.resource)
+    deliveries = client.webhooks.failed(arguments.resource, waiting=arguments.waiting)
     if arguments.json:
         print_json([attrs.asdict(delivery) for delivery in deliveries])
     else:
@@ -78,13 +84,24 @@ def _change(arguments: argparse.Namespace, change: Callable[..., int], key: str,
     return Exit.OK
 
 
-def _publish(arguments: argparse.Namespace, client: Client) -> Exit:
+def _payload(arguments: argparse.Namespace) -> object:
+    if arguments.content_type is not None:
+        return sys.stdin.buffer.read() if arguments.payload == "-" else arguments.payload
     text = sys.stdin.read().removeprefix("\ufeff") if arguments.payload == "-" else arguments.payload
     try:
-        payload = json.loads(text)
+        return json.loads(text)
     except ValueError as error:
         raise Failed(f"the payload is not valid JSON: {error}", exit=Exit.INVALID) from error
-    published = client.publish(arguments.topic, payload, event_id=arguments.id)
+
+
+def _publish(arguments: argparse.Namespace, client: Client) -> Exit:
+    published = client.publish(
+        arguments.topic,
+        _payload(arguments),
+        event_id=arguments.id,
+        to=arguments.to,
+        content_type=arguments.content_type,
+    )
     if arguments.json:
         print(json.dumps(attrs.asdict(published)))
     else:

@@ -34,6 +34,16 @@ class Publish(Command, frozen=True, omit_defaults=True):
     by: Publisher | None = None
 
 
+class PublishTo(Publish, frozen=True, kw_only=True):
+    """
+    Publish an event to the subscription *to* alone, whatever its topics. The id is neither checked nor remembered.
+
+    It is a command of its own, because an older node would ignore a new field and deliver the event to everybody.
+    """
+
+    to: str
+
+
 class Claim(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """
     Announces a delivery attempt by the holder of a subscription.
@@ -104,6 +114,12 @@ class ReplayDeliveries(Command, frozen=True):
 
 class DiscardDeliveries(Command, frozen=True):
     """Delete these dead letters, each given as (resource, event number). Other deliveries are left alone."""
+
+    deliveries: tuple[tuple[str, int], ...]
+
+
+class DiscardWaiting(Command, frozen=True):
+    """Delete these deliveries, each given as (resource, event number), even if they are due or claimed."""
 
     deliveries: tuple[tuple[str, int], ...]
 

@@ -24,9 +24,11 @@ from pydrm.core.commands.event_store import (
     Claim,
     ClaimDeliveries,
     DiscardDeliveries,
+    DiscardWaiting,
     ForgetPublished,
     Publish,
     Publisher,
+    PublishTo,
     ReplayDeliveries,
     SettleDeliveries,
     Settlement,
@@ -78,11 +80,8 @@ _REPORT_MS = 3_600_000
 
 
 def decide_publish(state: State, command: Publish) -> Decision:
-    problem = _problem(command)
-    if problem:
-        return rejected(Reason.INVALID, problem)
-    if command.by is not None and not _holds(state, command.by):
-        return rejected(Reason.STALE, f"{command.by.resource} is not held under token {command.by.token} any more")
+    if (rejection := _rejection(state, command)) is not None:
+        return rejection
     event_store = state.event_store
     old = event_store.published.get(command.id)
     if old is not None:
@@ -92,8 +91,29 @@ def decide_publish(state: State, command: Publish) -> Decision:
     if matched is None:
         detail = f"more subscriptions want {command.topic} than one event may be for: {fanout_max(state)}"
         return rejected(Reason.INVALID, detail)
-    wanted = [name for name in matched if _gets_events(state, name)]
-    draft = EventStoreDraft(state)
+    return _store(state, command, [name for name in matched if _gets_events(state, name)], remember=command.known)
+
+
+def decide_publish_to(state: State, command: PublishTo) -> Decision:
+    if (rejection := _rejection(state, command)) is not None:
+        return rejection
+    record = state.records.get(command.to)
+    if record is None or not (record.following or record.definition).topics or not _gets_events(state, command.to):
+        return rejected(Reason.NOT_FOUND, f"there is no webhook {command.to[:100]!r}")
+    return _store(state, command, [command.to], remember=False)
+
+
+def _rejection(state: State, command: Publish) -> Decision | None:
+    if problem := _problem(command):
+        return rejected(Reason.INVALID, problem)
+    if command.by is not None and not _holds(state, command.by):
+        return rejected(Reason.STALE, f"{command.by.resource} is not held under token {command.by.token} any more")
+    return None
+
+
+def _store(state: State, command: Publish, wanted: Sequence[str], *, remember: bool) -> Decision:
+    """Store the event with a delivery for each subscription in *wanted*. With *remember*, also store its id."""
+    event_store, draft = state.event_store, EventStoreDraft(state)
     number = draft.number()
     if wanted:
         size = len(command.payload)
@@ -108,7 +128,7 @@ def decide_publish(state: State, command: Publish) -> Decision:
             draft.change(delivery)
         else:
             draft.kill(delivery, BEHIND)
-    if command.known:
+    if remember:
         draft.changes.append(IdRemembered(Published(command.id, number, len(wanted))))
         if len(event_store.published) >= events.PUBLISHED_MAX:
             draft.changes.append(IdForgotten(next(iter(event_store.published))))
@@ -225,6 +245,11 @@ def decide_discard(state: State, command: DiscardDeliveries) -> Decision:
     found = (state.event_store.delivery(*key) for key in dict.fromkeys(command.deliveries))
     dropped = tuple([DeliveryDropped(*one.key) for one in found if one is not None and one.died])
     return Decision(Done(removed=len(dropped)), dropped)
+
+
+def decide_discard_waiting(state: State, command: DiscardWaiting) -> Decision:
+    keys = [key for key in dict.fromkeys(command.deliveries) if state.event_store.delivery(*key) is not None]
+    return Decision(Done(removed=len(keys)), tuple([DeliveryDropped(*key) for key in keys]))
 
 
 def decide_forget(state: State, command: ForgetPublished) -> Decision:

@@ -19,7 +19,7 @@ import msgspec
 
 from pydrm.core.codec import request_of
 from pydrm.core.command_table import COMMANDS
-from pydrm.core.commands.event_store import Publish
+from pydrm.core.commands.event_store import Publish, PublishTo
 from pydrm.core.commands.request import RequestId
 from pydrm.core.commands.resources import AddConfigured, AddResources, RemoveConfigured, RemoveResources
 from pydrm.core.state.records.nodes import Incarnation
@@ -34,7 +34,9 @@ _CHECK_S = 0.05
 # A larger request is retried later in proportion, because a copy would only queue behind it on a narrow link.
 _RETRY_BYTES = 64 * 1024
 # Removals are small, but must not overtake additions.
-_BULK = {COMMANDS[one].number for one in (Publish, AddResources, AddConfigured, RemoveResources, RemoveConfigured)}
+_BULK = {
+    COMMANDS[one].number for one in (Publish, PublishTo, AddResources, AddConfigured, RemoveResources, RemoveConfigured)
+}
 
 
 class _Proposal(msgspec.Struct):

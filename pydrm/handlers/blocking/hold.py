@@ -249,10 +249,21 @@ class BlockingHold:
         return self._run(self._hold.raise_watermark(until, patience=patience))
 
     def publish(
-        self, topic: str, payload: bytes | str | Json, *, event_id: str | None = None, timeout: Timeout = 10
+        self,
+        topic: str,
+        payload: object,
+        *,
+        event_id: str | None = None,
+        to: str | Resource | None = None,
+        content_type: str | None = None,
+        timeout: Timeout = 10,
     ) -> Publication:
         """Publish an event, but only while this hold is valid."""
-        return self._run(self._hold.publish(topic, payload, event_id=event_id, timeout=seconds_of(timeout)))
+        return self._run(
+            self._hold.publish(
+                topic, payload, event_id=event_id, to=to, content_type=content_type, timeout=seconds_of(timeout)
+            )
+        )
 
     def send(self, data: str | bytes) -> Any:
         """Send *data* through the handler, and block until it has left this process."""
@@ -478,10 +489,17 @@ class BlockingMessage:
         self.hold._call(self._message.fail, error)
 
     def publish(
-        self, topic: str, payload: bytes | str | Json, *, event_id: str | None = None, timeout: Timeout = 10
+        self,
+        topic: str,
+        payload: object,
+        *,
+        event_id: str | None = None,
+        to: str | Resource | None = None,
+        content_type: str | None = None,
+        timeout: Timeout = 10,
     ) -> Publication:
         """Publish an event derived from this message, but only while the hold is valid."""
-        return self.hold.publish(topic, payload, event_id=event_id, timeout=timeout)
+        return self.hold.publish(topic, payload, event_id=event_id, to=to, content_type=content_type, timeout=timeout)
 
 
 @cache

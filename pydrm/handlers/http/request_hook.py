@@ -11,13 +11,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import TYPE_CHECKING, Literal, Protocol, TypeVar
 from urllib.parse import urlsplit
 
 import attrs
 
 from pydrm.agent.handles.failure import FailedAttempt
 from pydrm.agent.handles.hold import Hold
+from pydrm.core.state.records.events import Event
 from pydrm.core.state.records.resource import Resource
 from pydrm.errors import InvalidResource, Temporary
 from pydrm.handlers.fields.hook_values import HookSecrets, checked_headers
@@ -47,16 +48,22 @@ class OutgoingRequest(HookArgument):
         headers: The request headers, initially those of the definition.
         hold: The hold for which the request is sent.
         secret: For a webhook: the signing key (`whsec_...`), or a list of keys. None uses those of the definition.
+            False omits the standard signature, for a hook that signs `body` itself.
         rejected: Whether the previous request got 401 Unauthorized. If so, refresh a cached access token.
         last_failure: Why this holder's previous request failed, or None.
+        topic, event_id, body: For a webhook: the event's topic and id, and the exact bytes that are sent. Read-only,
+            and empty for a poll.
     """
 
     url: str = attrs.field(repr=False)
     headers: dict[str, str] = attrs.field(repr=False)
     hold: Hold = attrs.field(repr=False)
-    secret: str | Sequence[str] | None = attrs.field(default=None, repr=False)
+    secret: str | Sequence[str] | Literal[False] | None = attrs.field(default=None, repr=False)
     rejected: bool = False
     last_failure: Failure | None = None
+    topic: str = attrs.field(default="", kw_only=True, on_setattr=attrs.setters.frozen)
+    event_id: str = attrs.field(default="", kw_only=True, on_setattr=attrs.setters.frozen)
+    body: bytes = attrs.field(default=b"", kw_only=True, on_setattr=attrs.setters.frozen, repr=False)
 
 
 class _Response(Protocol):
@@ -107,6 +114,7 @@ class RequestHook:
         *,
         timeout_s: float,
         is_retryable: bool = True,
+        event: Event | None = None,
     ) -> R:
         """
         Call the hook, pass the resulting request and its secrets to *send*, and return the response.
@@ -119,6 +127,8 @@ class RequestHook:
         """
         while True:
             request = OutgoingRequest(url, dict(headers), self._hold, last_failure=last_failure_of(self._hold))
+            if event is not None:
+                request = attrs.evolve(request, topic=event.topic, event_id=event.id, body=event.payload)
             secrets = _secrets_of(request)
             try:
                 rejected, refreshes = await self._prepare(request, secrets, timeout_s)
@@ -209,9 +219,8 @@ class HookedClient:
 
 
 def _secrets_of(request: OutgoingRequest) -> Secrets:
-    return HookSecrets.of(
-        Secrets(), "on_request", lambda: (request.url, [request.headers, request.secret]), request.headers.values()
-    )
+    public = (*request.headers.values(), request.topic, request.event_id)
+    return HookSecrets.of(Secrets(), "on_request", lambda: (request.url, [request.headers, request.secret]), public)
 
 
 def _same_origin(new: object, url: str) -> bool:

@@ -68,13 +68,17 @@ class Envelope:
 
     def keys_for(self, request: OutgoingRequest) -> tuple[bytes, ...]:
         """Check what a hook has set in *request*, and return the signing keys. Raises Temporary if it is invalid."""
-        if name := next(filter(is_reserved, request.headers), ""):
-            raise Temporary(f"on_request set the header {name}, which pydrm sets itself")
+        for name in filter(is_reserved, request.headers):
+            # Other signature schemes use such names too.
+            if not (request.secret is False and name.lower().startswith("webhook-")):
+                raise Temporary(f"on_request set the header {name}, which pydrm sets itself")
+        if request.secret is False:
+            return ()
         if request.secret is None and self.keys:
             return self.keys
         secrets = request.secret if isinstance(request.secret, (list, tuple)) else [request.secret]
         if not secrets or not all(isinstance(secret, str) for secret in secrets):
-            raise Temporary("on_request must set request.secret to a signing key, or to a list of keys")
+            raise Temporary("on_request must set request.secret to a signing key, a list of keys, or False")
         try:
             return tuple(key_of(str(secret)) for secret in secrets)
         except ValueError as error:

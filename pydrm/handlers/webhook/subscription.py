@@ -50,7 +50,6 @@ _RESERVED_HEADERS = (
     "host",
     "transfer-encoding",
     "connection",
-    "user-agent",
     "pydrm-token",
 )
 
@@ -106,6 +105,14 @@ class WebhookSubscription:
 def url_references(resource: Resource) -> list[str]:
     """Return the secret references in the URL of *resource*, with their braces."""
     return [found[0] for found in REFERENCE.finditer(str(resource.get("url")))]
+
+
+def headers_with_literal_references(resource: Resource) -> list[str]:
+    """Return the headers that have a secret reference inside other text. A customer may have set them, so it stays."""
+    headers = resource.get("headers")
+    if not isinstance(headers, Mapping):
+        return []
+    return [name for name, value in headers.items() if REFERENCE.search(str(value)) and not is_reference(str(value))]
 
 
 def has_url_secrets(resource: Resource) -> bool:
@@ -207,6 +214,9 @@ def _headers(value: Json, values: Values) -> dict[str, str]:
     """Accept any headers except reserved ones. Secret references are left unresolved."""
     given = plain_headers(value, values)
     for name in given:
+        if name.lower() == "user-agent":
+            # An older node would reject such a definition when it becomes the holder.
+            raise InvalidField(f"{name} cannot be set by a subscription; set it in an on_request hook")
         if is_reserved(name):
             raise InvalidField(f"{name} cannot be set by a subscription")
     return given

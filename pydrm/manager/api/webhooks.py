@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from pydrm.core.commands.event_store import DiscardDeliveries, ReplayDeliveries
-from pydrm.core.state.records.events import DeliveryKey
+from pydrm.core.commands.event_store import DiscardDeliveries, DiscardWaiting, ReplayDeliveries
+from pydrm.core.state.records.events import Delivery, DeliveryKey
 from pydrm.core.state.records.resource import Resource
 from pydrm.core.state.state import State
+from pydrm.errors import ConfigurationError
 from pydrm.manager.definitions import checked_id
 from pydrm.manager.dispatch import Timeout, on_node_loop, seconds_of
 from pydrm.manager.lifecycle.node import RunningNode
@@ -31,10 +32,21 @@ class Webhooks:
         self._clock = clock
 
     @on_node_loop
-    async def failed(self, resource: str | Resource | None = None) -> list[FailedDelivery]:
-        """Return the failed deliveries of the webhook *resource*, or of all webhooks, oldest first."""
+    async def failed(self, resource: str | Resource | None = None, *, waiting: bool = False) -> list[FailedDelivery]:
+        """
+        Return the failed deliveries of the webhook *resource*, or of all webhooks, oldest first.
+
+        Args:
+            waiting: Return those that are still being retried, instead of the dead letters. Needs *resource*.
+        """
         id = None if resource is None else checked_id(resource)
-        return await self._running().engine.read(lambda state: _failed(state, id))
+        if not waiting:
+            return await self._running().engine.read(lambda state: _failed(state, id))
+        if id is None:
+            raise ConfigurationError("needs the id of a webhook", field="waiting")
+        return await self._running().engine.read(
+            lambda state: [_row(state, one) for one in state.event_store.of(id) if one.reason and not one.died]
+        )
 
     @on_node_loop
     async def replay(
@@ -51,37 +63,55 @@ class Webhooks:
         Raises:
             Unavailable: No quorum before the timeout. Some deliveries may still be replayed; retry the call.
         """
-        return await self._propose(ReplayDeliveries, resource, event_ids, timeout)
+        return await self._propose(ReplayDeliveries, await self._dead(resource, event_ids), timeout)
 
     @on_node_loop
     async def discard(
-        self, resource: str | Resource | None = None, *, event_ids: Sequence[str] | None = None, timeout: Timeout = 10
+        self,
+        resource: str | Resource | None = None,
+        *,
+        event_ids: Sequence[str] | None = None,
+        waiting: bool = False,
+        timeout: Timeout = 10,
     ) -> int:
         """
         Delete the failed deliveries of the webhook *resource*, or of all webhooks, and return how many there were.
 
-        This cannot be undone. Deliveries that are still being retried are not affected.
+        This cannot be undone. Deliveries that are still being retried are not affected, unless *waiting* is set.
 
         Args:
             event_ids: Only delete the deliveries of these events.
+            waiting: Also delete them if they are waiting for an attempt. A request in flight may still arrive. Needs
+                *resource*, *event_ids* and protocol 6.
 
         Raises:
-            ClusterRefused: The cluster doesn't run protocol 5 yet.
+            ClusterRefused: The cluster doesn't run the required protocol yet.
             Unavailable: No quorum before the timeout. Some deliveries may still be deleted; retry the call.
         """
-        return await self._propose(DiscardDeliveries, resource, event_ids, timeout)
+        if not waiting:
+            return await self._propose(DiscardDeliveries, await self._dead(resource, event_ids), timeout)
+        if resource is None or event_ids is None or isinstance(event_ids, str):
+            raise ConfigurationError("needs the id of a webhook and a list of event ids", field="waiting")
+        id, wanted = checked_id(resource), set(event_ids)
+
+        def keys(state: State) -> list[DeliveryKey]:
+            store = state.event_store
+            return [one.key for one in store.of(id) if store.events[one.event].id in wanted]
+
+        return await self._propose(DiscardWaiting, await self._running().engine.read(keys), timeout)
+
+    async def _dead(self, resource: str | Resource | None, event_ids: Sequence[str] | None) -> list[DeliveryKey]:
+        wanted = None if event_ids is None else set(event_ids)
+        rows = await self.failed(resource)
+        return [(row.resource, row.event) for row in rows if wanted is None or row.event_id in wanted]
 
     async def _propose(
         self,
-        command: type[ReplayDeliveries | DiscardDeliveries],
-        resource: str | Resource | None,
-        event_ids: Sequence[str] | None,
+        command: type[ReplayDeliveries | DiscardDeliveries | DiscardWaiting],
+        keys: Sequence[DeliveryKey],
         timeout: Timeout,
     ) -> int:
-        """Propose *command* for the matching dead letters in batches, and return how many it changed."""
-        wanted = None if event_ids is None else set(event_ids)
-        failed = [row for row in await self.failed(resource) if wanted is None or row.event_id in wanted]
-        keys: list[DeliveryKey] = [(row.resource, row.event) for row in failed]
+        """Propose *command* for *keys* in batches, and return how many it changed."""
         deadline = self._clock.now() + seconds_of(timeout)
         changed = 0
         for start in range(0, len(keys), REPLAY_PART_MAX):
@@ -95,7 +125,12 @@ def _failed(state: State, resource: str | None) -> list[FailedDelivery]:
     rows = []
     for name, number in state.event_store.dead.values():
         if resource is None or name == resource:
-            delivery, event = state.event_store.delivery(name, number), state.event_store.events[number]
+            delivery = state.event_store.delivery(name, number)
             assert delivery is not None
-            rows.append(FailedDelivery(name, number, event.id, event.topic, delivery.attempt, delivery.reason))
+            rows.append(_row(state, delivery))
     return rows
+
+
+def _row(state: State, delivery: Delivery) -> FailedDelivery:
+    event = state.event_store.events[delivery.event]
+    return FailedDelivery(*delivery.key, event.id, event.topic, delivery.attempt, delivery.reason)

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from pydrm.core.codec import encode_checkpoint
-from pydrm.core.commands.event_store import DiscardDeliveries, Publish, Verdict
+from pydrm.core.commands.event_store import DiscardDeliveries, DiscardWaiting, Publish, PublishTo, Verdict
 from pydrm.core.commands.resources import PauseResources, RemoveResources, ResumeResources
 from pydrm.core.decide import event_store as deciding
 from pydrm.core.machine import decide
@@ -330,3 +330,21 @@ def test_dead_letters_do_not_count_in_the_fill_level(monkeypatch, limit, value):
     store = event_store_of(built.state.event_store)
 
     assert (store["fill"], store["events"], store["deliveries"]) == (round(2 / 12, 4), 4, 5)
+
+
+def test_waiting_delivery_is_discarded_only_since_protocol_6():
+    before, built = with_two_dead_letters(5), with_two_dead_letters(6)
+    command = DiscardWaiting((built.state.event_store.of("r")[0].key,))
+
+    assert before.do(command).reason is Reason.UNSUPPORTED
+    assert [built.do(command), built.do(command)] == [Done(removed=1), Done()]
+    assert backlog(built, "r") == ["older", "newer"]
+
+
+def test_event_names_its_receiver_only_since_protocol_6():
+    before, built = with_two_dead_letters(5), with_two_dead_letters(6)
+    command = PublishTo("test", "any", b"", "text/plain", to="r")
+
+    assert before.do(command).reason is Reason.UNSUPPORTED
+    assert [built.do(command), built.do(command)] == [Done(created=1)] * 2
+    assert (backlog(before, "r").count("test"), backlog(built, "r").count("test")) == (0, 2)
