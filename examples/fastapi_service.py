@@ -22,6 +22,7 @@ import os
 import sqlite3
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
+from datetime import UTC, datetime
 
 from fastapi import FastAPI, Request, WebSocket
 from fastapi.responses import JSONResponse, StreamingResponse
@@ -68,7 +69,8 @@ async def on_price(message: Message) -> None:
         )
     if price % 100 == 0:
         # Each webhook for the topic gets it, once for each price.
-        await message.publish(f"price.{symbol}", {"price": price}, event_id=event_id(symbol, price))
+        body = {"type": "price.reached", "timestamp": datetime.now(UTC), "data": {"symbol": symbol, "price": price}}
+        await message.publish(f"price.{symbol}", body, event_id=event_id("price.reached", symbol, price))
 
 
 @asynccontextmanager

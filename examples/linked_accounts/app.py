@@ -2,9 +2,10 @@
 
 import os
 from contextlib import asynccontextmanager
+from datetime import UTC, datetime
 
 import aiohttp
-from fastapi import FastAPI
+from fastapi import FastAPI, HTTPException
 from fastapi.responses import JSONResponse
 from psycopg.types.json import Jsonb
 from psycopg_pool import AsyncConnectionPool
@@ -62,8 +63,9 @@ async def login(connect):
 @drm.on_message("store", on_error="retry")
 async def store(message):
     account, seq = message.resource["account"], message.data["seq"]
+    body = {"type": "account.updated", "timestamp": datetime.now(UTC), "data": message.data}
     # Publish first, because the stream never returns to a stored event. The id rejects a repeated one.
-    await message.publish(f"link-{account}", message.data, event_id=event_id(account, seq))
+    await message.publish(f"link-{account}", body, event_id=event_id(body["type"], account, seq))
     # The position rejects a repeated event, and the fencing token rejects a former holder.
     query = """with link as (update links set position = %(seq)s, fence = %(token)s
                              where account = %(id)s and position = %(seq)s - 1 and fence <= %(token)s returning 1),
@@ -114,6 +116,15 @@ async def link(account: int, link: Link):
     await sql(query, id=account, **link.model_dump(mode="json"))
     await drm.refresh("links", timeout=30)  # the query may wait for the pool while many links connect
     await drm.resume(f"link-{account}")  # in case its previous grant was revoked
+
+
+@app.post("/links/{account}/test", status_code=202)
+async def send_test_event(account: int):
+    if not await sql("select 1 from links where account = %(id)s", id=account):
+        raise HTTPException(404)
+    body = {"type": "ping", "timestamp": datetime.now(UTC), "data": {}}
+    published = await drm.publish("ping", body, to=f"hook-{account}")
+    return {"event_id": published.event_id}
 
 
 @app.get("/links/{account}/attempts")

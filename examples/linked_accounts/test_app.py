@@ -80,8 +80,21 @@ async def test_an_event_is_stored_and_forwarded_with_the_customers_signature(cli
     await until(lambda: provider.webhooks[1] and app.drm.get_checkpoint("link-1"))
 
     [(headers, body)] = provider.webhooks[1]
-    assert Webhook(SECRET).verify(body, headers) == {"seq": 1, "text": "hello"}
+    event = Webhook(SECRET).verify(body, headers)
+    assert (event["type"], event["data"]) == ("account.updated", {"seq": 1, "text": "hello"})
     assert await app.sql("select account, data from events") == [(1, {"seq": 1, "text": "hello"})]
+
+
+async def test_a_customer_can_send_a_test_event(client, provider):
+    await link(client, provider, 1)
+
+    response = await client.post("/links/1/test")
+    await until(lambda: provider.webhooks[1])
+
+    [(headers, body)] = provider.webhooks[1]
+    assert Webhook(SECRET).verify(body, headers)["type"] == "ping"
+    assert response.json() == {"event_id": headers["webhook-id"]}
+    assert (await client.post("/links/2/test")).status_code == 404
 
 
 async def test_a_customer_sees_why_a_delivery_failed(client, provider):
@@ -118,7 +131,7 @@ async def test_the_stream_resumes_after_the_access_token_expires(client, provide
     provider.emit(1)
     await until(lambda: len(provider.webhooks[1]) == 2)
 
-    assert [json.loads(body)["seq"] for _, body in provider.webhooks[1]] == [1, 2]
+    assert [json.loads(body)["data"]["seq"] for _, body in provider.webhooks[1]] == [1, 2]
     assert provider.connects[1] == 2
 
 

@@ -401,7 +401,9 @@ def test_no_event_is_lost_or_doubled_and_no_customer_disturbs_another(tmp_path: 
             assert all(provider.connects[account] > 2 for account in SHORT_LIVED)
             for account in service.linked - {DEAD_RECEIVER}:
                 verify = Webhook(secret_of(account)).verify
-                events = {headers["webhook-id"]: verify(body, headers) for headers, body in provider.webhooks[account]}
+                events = {
+                    headers["webhook-id"]: verify(body, headers)["data"] for headers, body in provider.webhooks[account]
+                }
                 assert sorted(events.values(), key=lambda event: event["seq"]) == provider.events[account]
 
     asyncio.run(scenario())

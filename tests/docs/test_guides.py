@@ -114,7 +114,7 @@ def test_a_resource_is_closed_in_one_cluster_before_it_opens_in_another(pydrm_no
 
 def test_the_example_for_a_callback_passes(pydrm_message: object) -> None:
     async def on_account(message: Message) -> None:
-        await message.publish("orders.filled", message.data)
+        await message.publish("orders.filled", {"type": "orders.filled"})
 
     page = defined_by(code_of(TESTING, "pydrm_message"), on_account=on_account)
 

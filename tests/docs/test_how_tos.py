@@ -40,7 +40,7 @@ def test_each_message_is_stored_once(tmp_path: Path, pydrm_message: Callable[...
             for seq, token in [(1, 7), (1, 2**52), (2, 2**52), (3, 7), (3, 2**52)]:
                 message = pydrm_message({"seq": seq, "by": token}, token=token)
                 await page["store_and_forward"](message)
-                assert message.published == [("orders", message.data)]
+                assert message.published == [("orders", {"type": "orders", "data": message.data})]
             with pytest.raises(Permanent):
                 await page["store"](pydrm_message({}))
 

@@ -1,0 +1,124 @@
+"""The examples that publish events, judged by what the receiver gets."""
+
+from __future__ import annotations
+
+import ast
+import asyncio
+import contextlib
+import hashlib
+import hmac
+import importlib
+import inspect
+from unittest.mock import AsyncMock
+
+import pytest
+from aiohttp import web
+
+from pydrm import Message, Unavailable, Websocket, event_id
+from tests.docs.pages import blocks
+from tests.docs.test_recipes import recipe
+from tests.handlers.webhook.receiver import Receiver
+from tests.handlers.webhook.test_kind import SECRET, delivered, hook, run, verified
+from tests.waiting import until
+
+
+async def run_block(containing, page, receiver):
+    [code] = [one.code for one in blocks("python") if one.page == "docs/webhooks.md" and containing in one.code]
+    code = code.replace('"https://billing.example.com/events"', f'"{receiver.url}", allow=["127.0.0.0/8"]')
+    result = eval(compile(code, "webhooks.md", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), page)
+    if inspect.iscoroutine(result):
+        await result
+
+
+def test_receiver_can_tell_an_order_from_a_refund(monkeypatch):
+    monkeypatch.setenv("BILLING_SECRET", SECRET)
+
+    async def scenario(drm, receiver):
+        page = {"drm": drm}
+        await run_block("BILLING_SECRET", page, receiver)
+        await run_block('"ping"', page, receiver)
+        await delivered(drm)
+
+        types = sorted(verified(one)["type"] for one in receiver.received)
+        assert types == ["orders.created", "ping", "refunds.created", "refunds.created"]
+        assert len(set(receiver.ids)) == 3
+
+    run(scenario)
+
+
+def test_receiver_verifies_a_github_signature():
+    async def scenario(drm, receiver):
+        await run_block("X-Hub", {"drm": drm, "load_key": AsyncMock(return_value=b"key")}, receiver)
+        await drm.add(hook(receiver, secret=None, on_request="github"))
+        await drm.publish("orders.paid", {"name": "Zoë"}, event_id="e1")
+        await delivered(drm)
+
+        [received] = receiver.received
+        headers = received.headers
+        assert headers["x-hub-signature-256"] == "sha256=" + hmac.new(b"key", received.body, hashlib.sha256).hexdigest()
+        assert (headers["x-shop-event"], headers["x-shop-delivery"]) == ("orders.paid", "e1")
+        assert (headers["user-agent"], "webhook-signature" in headers) == ("Shop-Hooks/1.0", False)
+
+    run(scenario)
+
+
+def test_receiver_gets_a_price_with_its_symbol(monkeypatch, tmp_path, pydrm_message):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PYDRM_CLUSTER", "c")
+    monkeypatch.setenv("PYDRM_NODE", "a")
+    monkeypatch.setattr("logging.basicConfig", lambda **options: None)
+    service = importlib.import_module("examples.fastapi_service")
+
+    async def scenario(drm, receiver):
+        monkeypatch.setattr(Message, "publish", drm.publish)
+        await drm.add(hook(receiver, topics="price.*", ordered=True))
+        for symbol in ("btc", "eth"):
+            await service.on_price(pydrm_message({"price": 100}, id=symbol))
+        await delivered(drm)
+
+        events = [(event["type"], event["data"]) for event in map(verified, receiver.received)]
+        assert events == [("price.reached", {"symbol": symbol, "price": 100}) for symbol in ("btc", "eth")]
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("fault", ["publish fails", "server closes", "reconnect"])
+def test_fast_feed_loses_nothing(monkeypatch, fault):
+    """The fault occurs while a publication is pending, later ones have succeeded, and the queue is full."""
+    numbers, sockets, publish = range(1, 301), [], Message.publish
+
+    async def feed(request):
+        sockets.append(socket := web.WebSocketResponse())
+        await socket.prepare(request)
+        with contextlib.suppress(ConnectionError):
+            for seq in numbers[int(request.query["after"] or 0) :]:
+                await socket.send_json({"seq": seq})
+        await socket.receive()
+        return socket
+
+    async def scenario():
+        async with Receiver() as receiver, recipe("forward", feed, event_id=event_id) as page:
+            drm = page["drm"]
+
+            async def faulty(message, *args, **options):
+                if message.data["seq"] == 70 and len(sockets) == 1:
+                    await until(page["outboxes"][message.hold].full)
+                    if fault == "server closes":
+                        await sockets[0].close()
+                    elif fault == "reconnect":
+                        message.hold.reconnect()
+                    await asyncio.sleep(0.05)
+                    raise Unavailable("no quorum")
+                return await publish(message, *args, **options)
+
+            monkeypatch.setattr(Message, "publish", faulty)
+            url = page["url"] + "/?after={checkpoint}"
+            await drm.add(hook(receiver, topics="trade"))
+            await drm.add(Websocket("feed", url=url, decode="json", on_connect="forward", on_message="forward"))
+            await until(lambda: drm.get_checkpoint("feed") == numbers[-1])
+            await delivered(drm)
+
+            assert sorted(verified(one)["data"]["seq"] for one in receiver.received) == list(numbers)
+            assert len(sockets) == 2
+
+    asyncio.run(scenario())
