@@ -23,7 +23,7 @@ from collections.abc import AsyncIterator
 import aiohttp
 from aiohttp import web
 
-from pydrm import Connect, Message, Reconnect, ResourceManager, Websocket
+from pydrm import Connect, Message, Reconnect, ResourceManager, Temporary, Websocket
 from pydrm.testing.ports import Ports
 
 SECRET = b"the secret of the account"
@@ -46,10 +46,15 @@ def set_up(drm: ResourceManager, exchange: str) -> None:
 
     async def ask(method: str, path: str) -> str:
         timeout = aiohttp.ClientTimeout(KEY_S)
-        async with aiohttp.request(
-            method, f"http://{exchange}{path}", raise_for_status=True, timeout=timeout
-        ) as response:
-            return await response.text()
+        # An exception without an origin would count as the app's.
+        try:
+            async with aiohttp.request(method, f"http://{exchange}{path}", timeout=timeout) as response:
+                if not response.ok:
+                    cause = f"the exchange responded with HTTP {response.status}"
+                    raise Temporary(cause, origin="third_party", cause=cause)
+                return await response.text()
+        except (aiohttp.ClientError, TimeoutError) as error:
+            raise Temporary(f"cannot reach the exchange: {type(error).__name__}", origin="unknown") from error
 
     async def renew(key: str) -> None:
         while True:
@@ -77,7 +82,7 @@ def set_up(drm: ResourceManager, exchange: str) -> None:
             case {"event": "end of snapshot"}:
                 await message.reply(json.dumps({"op": "ready", "orders": len(orders), "token": message.token}))
             case {"event": "key expired"}:
-                raise Reconnect("the listen key has expired")
+                raise Reconnect("the listen key has expired", origin="third_party")
 
 
 async def run_node(name: str, peers: dict[str, str], exchange: str, directory: str) -> None:

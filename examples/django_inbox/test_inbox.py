@@ -87,6 +87,8 @@ def test_corrected_password_connects_and_the_mailbox_can_be_searched(start_node,
     browser.post("/admin/inbox/customer/add/", {"login": "ann", "password": "wrong"})
     pk = Customer.objects.get().pk
     until(lambda: states(client).get(f"mailbox-{pk}") == "failed")
+    row = client.resource(f"mailbox-{pk}")
+    assert (row["origin"], row["cause"]) == ("third_party", "wrong login or password")
     assert browser.get(f"/customers/{pk}/search?q=invoice").status_code == 503
 
     browser.post(f"/admin/inbox/customer/{pk}/change/", {"login": "ann", "password": "secret"})

@@ -11,7 +11,7 @@ from psycopg.types.json import Jsonb
 from psycopg_pool import AsyncConnectionPool
 from pydantic import BaseModel, HttpUrl
 
-from pydrm import DrmError, Permanent, Reconnect, ResourceManager, Webhook, Websocket, event_id
+from pydrm import DrmError, Permanent, Reconnect, ResourceManager, Temporary, Webhook, Websocket, event_id
 
 PROVIDER = os.environ["PROVIDER_URL"]
 STREAM = PROVIDER.replace("http", "ws", 1) + "/stream?after={checkpoint}"
@@ -45,17 +45,32 @@ class Links:
         return resources
 
 
+async def refresh(refresh_token):
+    """Return a new grant. An exception without an origin would count as the app's."""
+    form = {"grant_type": "refresh_token", "refresh_token": refresh_token}
+    options = {"data": form, "timeout": aiohttp.ClientTimeout(8)}
+    try:
+        async with aiohttp.request("POST", f"{PROVIDER}/token", **options) as response:
+            if response.status >= 500 or response.status == 429:
+                cause = f"the login service responded with HTTP {response.status}"
+                raise Temporary(cause, origin="third_party", cause=cause)
+            grant = await response.json()
+    except (aiohttp.ClientError, TimeoutError) as error:
+        why = f"cannot refresh: {type(error).__name__}"
+        raise Temporary(why, origin="unknown") from error
+    if grant.get("error") == "invalid_grant":
+        cause = "please link your account again"
+        raise Permanent("the grant was revoked", origin="third_party", cause=cause)
+    response.raise_for_status()  # such as invalid_client, which is the app's fault
+    return grant
+
+
 @drm.on_connect("login")
 async def login(connect):
     query = "select refresh_token, position from links where account = %(id)s"
     [(token, position)] = await sql(query, id=connect.resource["account"])
     connect.hold.resume_from(position)  # still right after the database was restored, or pydrm's state was lost
-    form = {"grant_type": "refresh_token", "refresh_token": token}
-    async with aiohttp.request("POST", f"{PROVIDER}/token", data=form) as response:
-        grant = await response.json()
-        if grant.get("error") == "invalid_grant":
-            raise Permanent("the customer has revoked the grant")
-        response.raise_for_status()
+    grant = await refresh(token)
     connect.headers["Authorization"] = f"Bearer {grant['access_token']}"
     connect.max_age = grant["expires_in"]
 

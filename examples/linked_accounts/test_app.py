@@ -69,6 +69,11 @@ async def until(condition):
             await asyncio.sleep(0.02)
 
 
+def fault(id):
+    row = app.drm.resource(id)
+    return row["origin"], row["cause"]
+
+
 def state(id):
     return next(row["state"] for row in app.drm.resources() if row["id"] == id)
 
@@ -143,8 +148,9 @@ async def test_an_outage_of_the_provider_is_shown_and_loses_nothing(client, prov
     await provider.expire(1)
     provider.emit(1)
     await until(lambda: state("link-1") == "retrying")
+    await until(lambda: fault("link-1") == ("third_party", "the login service responded with HTTP 500"))
     provider.outage = "hangs"
-    await until(lambda: "timed out" in app.drm.resource("link-1")["detail"])
+    await until(lambda: "TimeoutError" in app.drm.resource("link-1")["detail"])
     provider.outage = None
 
     await until(lambda: provider.webhooks[1] and state("link-1") == "open")
@@ -155,6 +161,7 @@ async def test_a_customer_can_link_again_after_revoking_the_grant(client, provid
     provider.revoked.add(1)
     await link(client, provider, 1)
     await until(lambda: state("link-1") == "failed")
+    assert fault("link-1") == ("third_party", "please link your account again")
 
     provider.revoked.clear()
     await link(client, provider, 1)

@@ -7,16 +7,20 @@ import re
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from aiohttp import web
 from psycopg_pool import AsyncConnectionPool
 
-from pydrm import Permanent
+from examples import exchange
+from pydrm import Permanent, Websocket
 from tests.docs.pages import blocks
-from tests.handlers.http_server import site
+from tests.handlers.http_server import Answer, says, site
 from tests.servers import postgres
 from tests.waiting import until
+
+REVOKED = ("third_party", "please link your account again")
 
 
 @pytest.fixture(autouse=True)
@@ -113,5 +117,48 @@ def test_every_kind_gets_a_new_access_token_and_stops_when_the_grant_is_revoked(
                 oauth.token = None
                 await drm.publish("ann.orders", {})
                 await until(lambda: [row["state"] for row in drm.resources()] == ["paused", *["failed"] * 3])
+                assert {(row["origin"], row["cause"]) for row in drm.resources()[1:]} == {REVOKED}
+
+    asyncio.run(scenario())
+
+
+def oauth_error(code: str) -> Answer:
+    return says(f'{{"error": "{code}"}}'.encode(), 400, Content_Type="application/json")
+
+
+async def disconnect(request: web.Request) -> web.StreamResponse:
+    request.transport.abort()
+    return web.Response()
+
+
+async def close_with_4004(request: web.Request) -> web.StreamResponse:
+    await (socket := web.WebSocketResponse()).prepare(request)
+    await socket.close(code=4004)
+    return socket
+
+
+@pytest.mark.parametrize(
+    ("hook", "answer", "expected"),
+    [
+        ("oauth", oauth_error("invalid_grant"), REVOKED),
+        ("oauth", oauth_error("invalid_client"), ("app", "an internal error occurred")),
+        ("oauth", says(b"<html>", 503), ("third_party", "the login service responded with HTTP 503")),
+        ("oauth", disconnect, ("unknown", "an error occurred")),
+        ("gateway", close_with_4004, ("third_party", "the server rejected your token")),
+        ("account", says(b"", 401), ("third_party", "the exchange responded with HTTP 401")),
+        ("account", disconnect, ("unknown", "an error occurred")),
+    ],
+)
+def test_sample_hooks_say_whose_fault_a_failure_is(hook: str, answer: Answer, expected: tuple[str, str]) -> None:
+    async def scenario() -> None:
+        async with site() as server:
+            server.answer, address = answer, server.url.split("/")[2]
+            page: dict[str, Any] = {"load_refresh_token": AsyncMock(return_value="refresh-1")}
+            exec(re.sub(r"s://\w+\.example\.com", f"://{address}", code_of("expiring-credentials")), page)
+            exchange.set_up(page["drm"], address)
+
+            async with page["drm"] as drm:
+                await drm.add(Websocket("ann", url=f"ws://{address}", on_connect=hook, values={"account": "ann"}))
+                await until(lambda: (drm.resource("ann")["origin"], drm.resource("ann")["cause"]) == expected)
 
     asyncio.run(scenario())

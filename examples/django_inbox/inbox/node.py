@@ -79,7 +79,10 @@ def mailbox(hold):
             imap.login(customer.login, customer.password)
         except imaplib.IMAP4.error as error:
             # Repeating a wrong password could lock the account. Other errors are retried.
-            raise Permanent("wrong login or password") if "AUTHENTICATIONFAILED" in str(error) else error from None
+            if "AUTHENTICATIONFAILED" not in str(error):
+                raise
+            cause = "wrong login or password"
+            raise Permanent(cause, origin="third_party", cause=cause) from None
         imap.select("INBOX", readonly=True)
         key = {"customer": customer, "uid_validity": int(imap.response("UIDVALIDITY")[1][0])}
         with closing(connection):

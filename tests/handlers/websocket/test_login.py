@@ -10,7 +10,7 @@ import pytest
 from websockets.asyncio.server import serve
 from websockets.exceptions import ConnectionClosed
 
-from pydrm import Fenced, Permanent, Resource, ResourceManager, Temporary, Websocket
+from pydrm import Fenced, Permanent, Reconnect, Resource, ResourceManager, Temporary, Websocket
 from pydrm.agent.handles.failure import Origin
 from pydrm.core.state.records.assignments import Condition
 from pydrm.handlers.blocking.functions import CallbackThreads
@@ -232,6 +232,25 @@ def test_rate_limit_starts_a_cooldown(replaces_error):
     asyncio.run(scenario())
 
     assert len(server.paths) == 1
+
+
+def test_login_that_keeps_raising_reconnect_is_failing():
+    drm = ResourceManager(cluster="test", node="a", lease_ttl=60, stall_timeout=60)
+
+    @drm.on_connect
+    async def hook(connect):
+        await connect.open()
+        raise Reconnect("rejected", origin="third_party", cause="link again")
+
+    async def scenario():
+        async with Server().served() as url, drm:
+            await drm.add(Websocket("r", url=url, on_connect="hook"))
+            await until(lambda: drm.resource("r")["failing_since"])
+            return drm.resource("r")
+
+    row = asyncio.run(scenario())
+
+    assert (row["origin"], row["cause"]) == ("third_party", "link again")
 
 
 def test_hook_can_turn_a_close_code_into_its_own_error():
