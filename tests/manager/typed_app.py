@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 
-from pydrm import Connect, Message, ResourceManager, Websocket
+from pydrm import BlockingConnect, Connect, Message, ResourceManager, Websocket
 
 drm = ResourceManager.load("pydrm.toml", cluster="orders", node=None, lease_ttl="5s", sources=[{"id": "links"}])
 ResourceManager.load(lease_tll=5)  # type: ignore[call-arg]
@@ -31,6 +31,17 @@ async def message(message: Message) -> None: ...
 
 @drm.on_connect
 def blocking(connect: Connect) -> None: ...
+
+
+@drm.on_connect
+async def login(connect: Connect) -> None:
+    socket = await connect.open()
+    socket.send("auth")  # type: ignore[unused-coroutine]
+
+
+@drm.on_connect
+def blocking_login(connect: BlockingConnect) -> None:
+    connect.open().send("auth")
 
 
 @drm.source("links")

@@ -18,9 +18,9 @@ from contextlib import asynccontextmanager, contextmanager, nullcontext
 from copy import copy
 from typing import Any
 
-from websockets.exceptions import WebSocketException
+from websockets.exceptions import ConnectionClosed, WebSocketException
 
-from pydrm.agent.handles.running_call import Releasing
+from pydrm.agent.handles.running_call import Releasing, lost_sends
 from pydrm.errors import Fenced, Temporary
 from pydrm.handlers.delivery.app_errors import leaves, raised_by_app
 from pydrm.handlers.delivery.decoding import json_message
@@ -78,7 +78,13 @@ class Login:
         sent.append(message)
         if self._is_finished:
             del sent[self._login_messages : -_LATER_MESSAGES_MAX]
-            await connection.send(message)
+            try:
+                await connection.send(message)
+            except ConnectionClosed as error:
+                # A callback that uses this socket must not be retried, as after `Message.reply`.
+                if (lost := lost_sends.get()) is not None:
+                    lost.append((self._hold.token, error))
+                raise
             return
         self._login_messages += 1
         async with self._waiting():

@@ -377,6 +377,46 @@ def test_socket_sends_after_the_login_until_the_lease_ends():
     assert server.heard == [b"beat"]
 
 
+def test_callback_is_not_retried_on_the_lost_socket_of_its_hook():
+    server = Server(close=(1001, ""))
+
+    async def hook(connect):
+        connect.state["socket"] = await connect.open()
+
+    async def callback(message):
+        while True:
+            await message.state["socket"].send("ack")
+            await asyncio.sleep(0.001)
+
+    async def scenario():
+        (callbacks := Callbacks()).register("app", callback, "retry")
+        (kind := WebsocketKind(callbacks)).hooks.register("app", hook)
+        async with server.served() as url:
+            held = Held(kind, Resource("r", kind="websocket", url=url, on_connect="app", on_message="app"))
+            await until(lambda: len(server.paths) > 1)
+            await held.release()
+
+    asyncio.run(scenario())
+
+
+def test_hook_may_stop_waiting_for_an_optional_greeting():
+    received = []
+
+    async def hook(connect):
+        socket = await connect.open()
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(socket.receive(), 0.01)
+        await socket.send("auth")
+
+    async def scenario():
+        async with holding(Server(greetings=[]), hook, received):
+            await until(lambda: received)
+
+    asyncio.run(scenario())
+
+    assert received == ["ok"]
+
+
 def test_fence_closes_the_socket_during_the_login():
     server = Server(replies=[])
 
