@@ -155,6 +155,8 @@ def add_watch(app: web.Application) -> None:
 @ROUTES.get("/v1/watch")
 async def _watch(request: web.Request) -> web.StreamResponse:
     response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson", "Cache-Control": "no-store"})
+    # By default, nginx holds the lines back until they fill its buffer.
+    response.headers["X-Accel-Buffering"] = "no"
     try:
         await response.prepare(request)
     except ConnectionError:

@@ -29,6 +29,7 @@ _ADMIN_HINT = "; check that the node is running and that its `admin` setting has
 _PORT_HINT = "; without a port this is port {port}, and most nodes have the admin API at 8001"
 
 _UNAVAILABLE_REASONS = ("no-majority", "timeout", "unsent")
+_PROXY_REASONS = {502: "unreachable", 503: "unreachable", 504: "timeout"}
 
 
 class Address(NamedTuple):
@@ -239,7 +240,11 @@ def failure_of(status: int, content: bytes, url: str) -> DrmError:
         text, reason = str(error["error"]), str(error["reason"])
         resource, field = str(error.get("resource") or ""), str(error.get("field") or "")
     except (ValueError, TypeError, KeyError, AttributeError):
-        return ConfigurationError(f"{url} is not the admin API of a node", field="admin")
+        if status in _PROXY_REASONS:
+            # Not `unsent`: the node may have failed after the proxy passed the request on.
+            message = f"the proxy at {url} got no response from its node (HTTP status {status})"
+            return Unanswered(message, reason=_PROXY_REASONS[status])
+        return ConfigurationError(f"{url} is not the admin API of a node (HTTP status {status})", field="admin")
     if status == HTTPStatus.UNAUTHORIZED:
         hint = "PYDRM_ADMIN_TOKEN_FILE must name a file with its token"
         if url.startswith("https"):
@@ -249,6 +254,8 @@ def failure_of(status: int, content: bytes, url: str) -> DrmError:
         return _token_error(text) if reason == "read-only" else ConfigurationError(text, field="admin")
     if reason in _UNAVAILABLE_REASONS:
         return Unanswered(text, reason=reason, unsent=reason == "unsent")
+    if status in _PROXY_REASONS:
+        return Unanswered(text, reason=_PROXY_REASONS[status])
     if status in (HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT):
         return ClusterRefused(text, reason=reason)
     if status >= HTTPStatus.INTERNAL_SERVER_ERROR:

@@ -64,6 +64,18 @@ def test_first_snapshot_is_complete_and_later_ones_are_deltas() -> None:
     asyncio.run(main())
 
 
+def test_stream_asks_proxies_not_to_buffer_it() -> None:
+    async def main() -> None:
+        async with (
+            AdminServer(FakeManager(), "127.0.0.1:0") as server,
+            aiohttp.ClientSession(server.url) as session,
+            session.get("/v1/watch") as response,
+        ):
+            assert response.headers["X-Accel-Buffering"] == "no"
+
+    asyncio.run(main())
+
+
 def test_stopping_the_server_ends_open_streams() -> None:
     async def main() -> None:
         server = AdminServer(FakeManager(), "127.0.0.1:0")

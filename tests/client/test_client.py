@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import socket
 import threading
@@ -17,6 +18,7 @@ from pydrm.client.connection import HttpConnection, HttpRequest, Unanswered
 from pydrm.results import AssignmentView, Delivered, FailedDelivery, Publication
 from tests.admin.fake_manager import FakeManager, failing, minority
 from tests.cli.served import served
+from tests.handlers.http_server import says, site
 
 R1 = Resource("r1", kind="websocket", url="ws://127.0.0.1:9000/")
 R2 = Resource("r2", kind="websocket", url="ws://127.0.0.1:9000/")
@@ -327,3 +329,26 @@ def test_guarded_resource_is_only_sent_to_an_upgraded_cluster(active: int, newes
         Client(url).add(Resource.from_dict(R1.to_dict() | {"address_guard": True}), timeout=0.1 if active < 6 else 10)
 
     assert [*manager.kept] == (["r1"] if active == 6 else [])
+
+
+@pytest.mark.parametrize(("status", "body"), [(502, b"<html>"), (503, b'{"error": 1, "reason": "down"}'), (504, b"")])
+def test_error_of_a_proxy_fails_over_only_for_idempotent_calls(status: int, body: bytes) -> None:
+    manager = FakeManager()
+
+    def call(proxy: str) -> None:
+        with served(manager) as url:
+            Client(f"{proxy}a,{url}").add(R1)
+            client = Client(f"{proxy}a,{url}")
+            with pytest.raises(Unavailable):
+                client.send(R1, "first")
+            client.send(R1, "second")
+
+    async def scenario() -> None:
+        async with site() as proxy:
+            proxy.answer = says(body, status)
+            await asyncio.to_thread(call, proxy.url)
+            assert len(proxy.asked) == 2
+
+    asyncio.run(scenario())
+
+    assert (manager.kept, manager.sent) == ({"r1": R1}, [("r1", "second")])
