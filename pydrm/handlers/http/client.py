@@ -173,7 +173,8 @@ class HttpClient:
             cookie_jar=aiohttp.DummyCookieJar(),
             # aiohttp rejects bodies that do not match their Content-Encoding, and accepts truncated ones.
             auto_decompress=False,
-            headers={"Accept-Encoding": "gzip, deflate"} if decompress else None,
+            # Its default also offers br and zstd, depending on what is installed.
+            headers={"Accept-Encoding": "gzip, deflate"},
             request_class=_Request,
             max_line_size=HEADER_BYTES_MAX,
             max_field_size=HEADER_BYTES_MAX,

@@ -14,6 +14,7 @@ Follows HTTP redirects (RFC 9110, section 15.4) for the kinds that allow them.
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TypeVar
 from urllib.parse import urlsplit
@@ -22,7 +23,7 @@ import attrs
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.handlers.fields.reader import InvalidField, checked_url
-from pydrm.handlers.http.conditional import CONDITIONS, url_digest
+from pydrm.handlers.http.conditional import CONDITIONS, http_date_s, url_digest
 from pydrm.handlers.http.response import RequestFailed, ResponseHead, header_lines
 from pydrm.handlers.net.urls import as_sent, linked_url, server_of, without_query
 
@@ -34,7 +35,7 @@ _PUBLIC_HEADERS = frozenset(
 )
 _WS = re.compile(r"^ws(?=s?:)", re.IGNORECASE)
 _HTTP = re.compile(r"^http(?=s?:)", re.IGNORECASE)
-_DELETES_COOKIE = re.compile(r";\s*max-age\s*=\s*(?:-\d+|0+)\s*(?:;|$)", re.IGNORECASE)
+_INTEGER = re.compile(r"-?[0-9]+")
 
 R = TypeVar("R", bound=ResponseHead)
 
@@ -78,7 +79,7 @@ async def follow_redirects(
     plain = attrs.evolve(request, headers={k: v for k, v in request.headers.items() if k not in conditions})
     response = await send(plain if validated_at else request)
     request, hops = plain, 0
-    cookies: dict[object, dict[str, str]] = {}
+    cookies: dict[object, dict[str, str | None]] = {}
     while is_redirect(response):
         hops += 1
         if hops > REDIRECTS_MAX:
@@ -159,21 +160,30 @@ def _location(url: str, response: ResponseHead) -> str:
     return _HTTP.sub("ws", linked_url(_WS.sub("http", url), _WS.sub("http", location)))
 
 
-def _store_cookies(cookies: dict[str, str], response: ResponseHead) -> None:
-    """Update *cookies* from Set-Cookie (RFC 6265, section 5.2). Of the attributes, only a deleting Max-Age counts."""
+def _store_cookies(cookies: dict[str, str | None], response: ResponseHead) -> None:
+    """Update *cookies* from Set-Cookie (RFC 6265, section 5.2). A deleted one becomes None. Path is ignored."""
     for line in header_lines(response.headers, "Set-Cookie"):
-        name, equals, value = (part.strip() for part in line.partition(";")[0].partition("="))
-        if _DELETES_COOKIE.search(line):
-            cookies.pop(name, None)
-        elif name and equals and (name + value).isprintable():
-            cookies[name] = value
+        (name, equals, value), *rest = ([part.strip() for part in pair.partition("=")] for pair in line.split(";"))
+        if name and equals and (name + value).isprintable():
+            attributes = {key.lower(): text for key, _, text in rest}
+            cookies[name] = None if _has_expired(attributes, response) else value
 
 
-def _with_cookies(headers: Mapping[str, str], cookies: Mapping[str, str]) -> Mapping[str, str]:
-    """Add *cookies* to the Cookie header. Each replaces a cookie of the same name."""
+def _has_expired(attributes: Mapping[str, str], response: ResponseHead) -> bool:
+    """Max-Age takes precedence (RFC 6265, section 5.3). Expires is compared with the server's clock if possible."""
+    if _INTEGER.fullmatch(max_age := attributes.get("max-age", "")):
+        return float(max_age) <= 0
+    expires_s = http_date_s(attributes.get("expires", ""))
+    return expires_s is not None and expires_s <= (http_date_s(response.headers.get("Date", "")) or time.time())
+
+
+def _with_cookies(headers: Mapping[str, str], cookies: Mapping[str, str | None]) -> Mapping[str, str]:
+    """Apply *cookies* to the Cookie header. Each replaces or deletes a cookie of the same name."""
     if not cookies:
         return headers
     header = next((name for name in headers if name.lower() == "cookie"), "Cookie")
-    own = [pair.strip() for pair in headers.get(header, "").split(";")]
-    kept = [pair for pair in own if pair and pair.partition("=")[0] not in cookies]
-    return {**headers, header: "; ".join([*kept, *map("=".join, cookies.items())])}
+    others = dict(headers)
+    own = [pair.strip() for pair in others.pop(header, "").split(";")]
+    pairs = [pair for pair in own if pair and pair.partition("=")[0] not in cookies]
+    pairs += [f"{name}={value}" for name, value in cookies.items() if value is not None]
+    return {**others, header: "; ".join(pairs)} if pairs else others

@@ -13,7 +13,7 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.handlers.fields.address_guard import Network
 from pydrm.handlers.fields.route import DIRECT, Route
 from pydrm.handlers.fields.secrets import Secrets
-from pydrm.handlers.http.response import Decompressor
+from pydrm.handlers.http.response import Decompressor, is_unsupported
 
 EXCERPT_CHARACTERS_MAX = 1000
 
@@ -62,9 +62,11 @@ class Reply:
 
     def excerpt(self, redact: Callable[[str], str]) -> str:
         """Return the start of the body as text that any database accepts, or "" if it cannot be decompressed."""
-        decompressor = Decompressor(self.headers.get("Content-Encoding", ""))
+        coding = self.headers.get("Content-Encoding", "")
+        if is_unsupported(coding):
+            return ""
         try:
-            content = decompressor.feed(self.body, 4 * EXCERPT_CHARACTERS_MAX)
+            content = Decompressor(coding).feed(self.body, 4 * EXCERPT_CHARACTERS_MAX)
         except ValueError:
             return ""
         text = content.decode(errors="replace").replace("\0", "\ufffd")

@@ -142,3 +142,29 @@ def test_websocket_is_never_redirected_to_an_unencrypted_url() -> None:
     assert redirected(request, to("http://a.example/new")) == Request("GET", "wss://a.example/new", HEADERS)
     with pytest.raises(RequestFailed, match="not encrypted"):
         redirected(request, to("ws://b.example/"))
+
+
+@pytest.mark.parametrize(
+    ("attributes", "is_deleted"),
+    [
+        ("Expires=Thu, 01 Jan 1970 00:00:00 GMT", True),
+        ("path=/; expires=Thu, 01-Jan-70 00:00:01 GMT", True),
+        ("Max-Age=soon; Expires=Thu, 01 Jan 1970 00:00:00 GMT", True),
+        ("Max-Age=-1; Expires=Wed, 21 Oct 2099 07:28:00 GMT", True),
+        ("Max-Age=60; Expires=Thu, 01 Jan 1970 00:00:00 GMT", False),
+        ("Expires=never", False),
+    ],
+)
+def test_deleted_cookie_is_not_returned(attributes: str, is_deleted: bool) -> None:
+    request = Request("GET", "https://a.example/", {"Cookie": "login=0"})
+
+    sent = chain(request, [sets("/", "login=1"), sets("/", f"login=2; {attributes}")])
+
+    assert sent[-1] == ({} if is_deleted else {"Cookie": "login=2"})
+
+
+def test_cookie_expires_by_the_clock_of_its_server() -> None:
+    response = sets("/", "login=1; Expires=Sat, 01 Jan 2000 00:01:00 GMT")
+    response.headers["Date"] = "Sat, 01 Jan 2000 00:00:00 GMT"
+
+    assert chain(Request("GET", "https://a.example/", {}), [response]) == [{}, {"Cookie": "login=1"}]

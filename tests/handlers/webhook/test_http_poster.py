@@ -11,7 +11,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from aiohttp import web
+from aiohttp import ClientRequest, web
 
 from pydrm.handlers.fields.address_guard import Network, network_of
 from pydrm.handlers.http import client as http_client
@@ -19,6 +19,7 @@ from pydrm.handlers.http.response import RequestFailed
 from pydrm.handlers.webhook import http_poster
 from pydrm.handlers.webhook.http_poster import HttpPoster
 from pydrm.handlers.webhook.poster import Post
+from tests.handlers.http_server import says, site
 from tests.handlers.webhook.receiver import Received, Receiver
 from tests.waiting import PATIENCE_S, until
 
@@ -306,5 +307,19 @@ def test_idle_clients_are_closed_but_not_one_with_a_request(monkeypatch: pytest.
 
         assert (await poster.post(HOLD, post_to(receiver.url))).status == 204
         await until(lambda: not poster._clients and poster._sweeper.done())
+
+    talk(scenario)
+
+
+def test_unsupported_coding_is_neither_offered_nor_shown_as_text(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setitem(ClientRequest.DEFAULT_HEADERS, "Accept-Encoding", "gzip, deflate, br, zstd")
+
+    async def scenario(poster: HttpPoster, receiver: Receiver) -> None:
+        async with site() as at:
+            at.answer = says(b"\x28\xb5\x2f\xfd", 422, Content_Encoding="zstd")
+            reply = await poster.post(HOLD, post_to(at.url))
+
+        assert at.asked[0].headers["Accept-Encoding"] == "gzip, deflate"
+        assert (reply.status, reply.excerpt(str)) == (422, "")
 
     talk(scenario)
