@@ -156,6 +156,7 @@ class _HttpFetcher:
 
         cache = self._cache
         if url in cache.confirmed:
+            await asyncio.sleep(0)  # other tasks get a turn between pages
             return cache.confirmed.pop(url)
         response = await send(url, bytes_max, cache.validators(url) if self._request.conditional else NO_VALIDATORS)
         if response.status == 304 and not await cache.confirm(url, revalidate):
