@@ -8,6 +8,7 @@ import inspect
 import pytest
 
 from pydrm.agent.handles.early_attempts import SPACING_S, EarlyAttempts
+from tests.virtual_time import VirtualTime
 
 
 class ManualClock:
@@ -86,3 +87,32 @@ def test_wait_outside_a_task_leaves_no_unawaited_coroutine() -> None:
         assert inspect.getcoroutinestate(waiting) == inspect.CORO_CLOSED
 
     asyncio.run(scenario())
+
+
+def test_regular_attempt_serves_the_requests_before_it() -> None:
+    early = EarlyAttempts(ManualClock())
+    early.request()
+
+    early.served()
+
+    assert not asyncio.run(ends_wait(early))
+
+
+@pytest.mark.parametrize("ends_a_wait", [True, False])
+def test_request_takes_effect_after_a_delay_that_grows_while_it_waits(ends_a_wait: bool) -> None:
+    async def scenario() -> None:
+        early = EarlyAttempts(clock)
+        early.postpone(10)
+        early.request()
+        waiting = asyncio.create_task(early.wait(clock.sleep(3600)) if ends_a_wait else early.turn())
+        await clock.sleep(5)
+
+        early.postpone(60)
+
+        await clock.sleep(59)
+        assert not waiting.done()
+        await clock.sleep(2)
+        assert waiting.done()
+
+    with VirtualTime() as clock:
+        clock.run(scenario())

@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+from pydrm import Temporary
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.hooks import HoldHooks
 from pydrm.core.state.records.assignments import Condition
@@ -165,5 +166,51 @@ def test_hook_gets_only_a_short_grace_period_after_a_close_timeout() -> None:
 
         assert valid == [False]
         assert loop.time() - began < 2.5
+
+    run_scenario(scenario)
+
+
+@pytest.mark.parametrize("loads", [True, False])
+def test_hooks_enclose_all_connections_of_a_hold_once(loads: bool) -> None:
+    """`on_released` is skipped if `on_assigned` never finished."""
+
+    async def scenario() -> None:
+        events: list[str] = []
+        hooks = HoldHooks()
+
+        async def load(hold: Hold) -> None:
+            await asyncio.sleep(0.1)
+            if not loads:
+                raise ConnectionError("no database")
+            events.append("assigned")
+
+        async def flush(hold: Hold) -> None:
+            await asyncio.sleep(0.1)
+            events.append("released")
+
+        async def connect(hold: Hold) -> None:
+            events.append("opened")
+            try:
+                if events.count("opened") == 1:
+                    raise Temporary("lost")
+                await node.actor.keep(hold)
+            finally:
+                events.append("closed")
+
+        hooks.on_assigned(load)
+        hooks.on_released(flush)
+        cluster = AgentCluster()
+        node = cluster.add_node("a", hooks=hooks)
+        node.actor.script = connect
+        cluster.add("r")
+        await until(
+            lambda: cluster.assignment("r").holder.condition is (Condition.OPEN if loads else Condition.RETRYING)
+        )
+        cluster.add_node("b")
+
+        cluster.drain("a")
+        await until(lambda: cluster.is_open("r", by="b"))
+
+        assert events == (["assigned", "opened", "closed", "opened", "closed", "released"] if loads else [])
 
     run_scenario(scenario)
