@@ -61,9 +61,7 @@ async def _after_failure(cell):
     calls, state = len(cell.calls), cell.row["state"]
     shown = "" if sum(row["state"] != "open" and bool(row["detail"]) for row in rows) > len(rows) / 2 else " silently"
     logged = "" if cell.logged else " silently"
-    origins = {row["origin"] for row in rows if row["state"] in ("retrying", "failed")}
-    if any((origin == "third_party") != (cell.site.name == "server") for origin in origins):
-        cell.problems.append(f"the origin is {origins}")
+    _check_verdict(cell, [row for row in rows if row["origin"] or row["state"] in ("retrying", "failed", "paused")])
     if cell.holds[-1][1] != "a" or state == "quarantined":
         return "moves"
     if state in ("failed", "paused") or (calls == 1 and state == "retrying" and cell.row["next_try"]):
@@ -82,6 +80,20 @@ async def _after_failure(cell):
     if any(row["state"] == "retrying" for row in rows):
         return "retries" + shown
     return "repeats" + logged
+
+
+def _check_verdict(cell, rows):
+    """The *rows* of a failing resource must say since when, where and why."""
+    # Handlers and sources call both the third party and the app's own services.
+    is_ambiguous = cell.site.name in ("handler", "open") or (
+        cell.site.name != "on_assigned" and cell.site.kind.startswith("source") and cell.site.kind != "source.http"
+    )
+    origin = "third_party" if cell.site.name == "server" else "unknown" if is_ambiguous else "app"
+    if (origins := {row["origin"] for row in rows}) - {origin}:
+        cell.problems.append(f"the origin is {origins}")
+    times = {row[name] for row in rows for name in ("failing_since", "origin_since")}
+    if len(times) > 1 or None in times or not all(row["cause"] for row in rows):
+        cell.problems.append(f"it has been failing since {times}")
 
 
 async def _after_request(cell):

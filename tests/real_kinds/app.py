@@ -16,6 +16,8 @@ class App:
         handled: How often the callback has succeeded for each number.
         credentials: What the hooks put in the header X-Credentials.
         next_errors: The exception class that the next "hook" or "callback" raises.
+        broken: "hook" or "callback", if that always raises.
+        errors_at: When it has raised, on the event loop's clock.
         is_assigned: True from `on_assigned` until `on_released`.
     """
 
@@ -23,6 +25,7 @@ class App:
         self.trace = trace
         self.handled, self.credentials, self.next_errors = Counter(), 0, {}
         self.is_assigned = False
+        self.broken, self.errors_at, self._loop = None, [], asyncio.get_running_loop()
         self._may_be_cancelled = may_be_cancelled
         self._running = 0
 
@@ -58,6 +61,9 @@ class App:
         finally:
             self._running -= 1
         error = self.next_errors.pop(name, None)
+        if name == self.broken:
+            error = ConnectionRefusedError
+            self.errors_at.append(self._loop.time())
         self.trace.note(f"raises {error.__name__}" if error else "returns")
         if error:
             raise error("planted")

@@ -40,7 +40,7 @@ class Link:
 
     async def start(self, cluster, nodes):
         """Start the server, and add the resource with random options."""
-        self._nodes = nodes
+        self._nodes, self._clock = nodes, cluster.clock
         self.fields = self._fields(await self.server.start(cluster))
         await self.change()
 
@@ -64,7 +64,7 @@ class Link:
                 callbacks = {"decode": "json", "on_change": callback, "next_request": "next"}
                 return {"interval": self._choose([2, 6]), **callbacks, **requests}
             case "webhook":
-                retries = {"retry_schedule": [1] * 50, "ordered": self._choose([True, False])}
+                retries = {"retry_schedule": [1] * 20 + [5] * 80, "ordered": self._choose([True, False])}
                 return {"topics": self.id, "secret": SIGNING_KEY, "allow": ["127.0.0.1/32"], **retries, **requests}
             case "redis_stream":
                 return {"streams": "c", "start": "0", **redis}
@@ -83,6 +83,59 @@ class Link:
             await self.check_recovery()
             if self.trace.violations:
                 return
+
+    async def play_lasting(self, rounds):
+        """In each round, let a fault last for minutes, and check that the resource recovers by itself."""
+        faults = ["server", "partial", *["hook"] * ("redis" not in self.kind), *["callback"] * (self.kind != "webhook")]
+        await self.check_recovery()
+        for fault in self.trace.random.sample(faults, rounds):
+            self.trace.note(f"-- lasting: {fault}")
+            await (self._fail_partly() if fault == "partial" else self._fail_entirely(fault))
+            self.server.error_rate, self.app.broken = 0.0, None
+            await self.check_recovery()
+
+    async def _fail_entirely(self, where):
+        """The row must date the failure as the failing side's record does, and name that side, also after a move."""
+        side, origin = (self.server, "third_party") if where == "server" else (self.app, "app")
+        side.errors_at.clear()
+        self.app.broken = where
+        self.server.error_rate, self.server.error_status = float(where == "server"), self._choose([401, 500, 503])
+        await self.reconnect()
+        if self.kind == "redis_pubsub" and where == "server":
+            await self.drop()  # its shared connection outlasts a reconnect
+        await asyncio.sleep(1)
+        await self.add_messages()
+        await asyncio.sleep(15)
+        done, since = self.delivered.total(), self.row["failing_since"]
+        if not side.errors_at:
+            self.trace.violate(f"has not tried, and shows {self.row}")
+            return
+        age_s = asyncio.get_running_loop().time() - side.errors_at[0]
+        if since is None or abs(self._clock.wall() - since - age_s) > 3:
+            self.trace.violate(f"has failed for {age_s:.0f} s, but shows {self.row}")
+        for _ in range(24):
+            await asyncio.sleep(5)
+            if self.trace.random.random() < 0.1:
+                with contextlib.suppress(DrmError):
+                    await self._choose([self.move, self.reconnect])()
+            if (self.row["failing_since"], self.row["origin"], self.delivered.total()) != (since, origin, done):
+                self.trace.violate(f"still fails in the {where}, but shows {self.row}")
+                return
+
+    async def _fail_partly(self):
+        """A few errors must neither hold up the messages nor add up to a long failure."""
+        self.server.error_rate, self.server.error_status = 0.05, self._choose([500, 502, 503])
+        for second in range(1, 100):
+            await self.add_messages()
+            if second % 10 == 0 and self.kind != "webhook":
+                await self.drop()
+            await asyncio.sleep(1)
+            since = self.row["failing_since"]
+            if since and self._clock.wall() - since > 45:
+                self.trace.violate(f"mostly works, but shows {self.row}")
+                return
+        if max(self.delivered) < self.server.newest - 90:
+            self.trace.violate(f"has only reached message {max(self.delivered)} of {self.server.newest}")
 
     # --- the checks --------------------------------------------------------------------------------------------------
 

@@ -17,6 +17,8 @@ class Server:
     Attributes:
         newest: The number of the newest message. They begin with 1.
         next_status: The error status of the next HTTP response, if set.
+        error_rate, error_status: The fraction of requests that fail, and their status. Redis rejects the password.
+        errors_at: When each of those failed, on the event loop's clock.
         credentials: The header X-Credentials of the last accepted request.
         received: How often a webhook has delivered each number.
     """
@@ -24,6 +26,7 @@ class Server:
     def __init__(self, kind, trace):
         self.newest, self.next_status, self.credentials = 0, None, 0
         self.received = Counter()
+        self.error_rate, self.error_status, self.errors_at = 0.0, 500, []
         self._kind, self._trace = kind, trace
         self._transports = []
         self._has_news = asyncio.Event()
@@ -42,6 +45,11 @@ class Server:
         self._has_news.set()
         self._has_news.clear()
 
+    def _fails(self):
+        if fails := self.error_rate and self._trace.random.random() < self.error_rate:
+            self.errors_at.append(asyncio.get_running_loop().time())
+        return fails
+
     async def _messages_after(self, number):
         """Return the numbers after *number*. If there are none, wait a little for one."""
         if self.newest <= number:
@@ -55,7 +63,7 @@ class Server:
     async def _serve_http(self, request):
         self._transports.append(transport := request.transport)
         self._trace.note(f"request {request.query_string}")
-        status, self.next_status = self.next_status, None
+        status, self.next_status = self.error_status if self._fails() else self.next_status, None
         body = await request.read()
         await asyncio.sleep(self._trace.latency_s())
         if status:
@@ -109,6 +117,8 @@ class Server:
 
     async def _reply(self, words):
         match words:
+            case [b"AUTH", *_] if self._fails():
+                return b"-WRONGPASS invalid password\r\n"
             case [b"SUBSCRIBE" | b"UNSUBSCRIBE" as word, channel]:
                 return _encode([word.lower(), channel, 1])
             case [b"XINFO", *_]:

@@ -34,15 +34,21 @@ def test_long_run(seed):
     check(seed, copies=3, rounds=12)
 
 
-def check(seed, copies, rounds):
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", seeds(3))
+def test_long_and_partial_faults(seed):
+    check(seed, copies=1, rounds=3, play=Link.play_lasting)
+
+
+def check(seed, copies, rounds, play=Link.play):
     collect_garbage()  # asyncio logs the abandoned tasks of earlier tests when they are collected
 
-    violations = run(random_faults, seed, copies, rounds)
+    violations = run(random_faults, seed, copies, rounds, play)
 
     assert not violations, "\n".join(violations)
 
 
-async def random_faults(cluster, seed, copies, rounds):
+async def random_faults(cluster, seed, copies, rounds, play):
     links = [Link(f"{kind}{n}", kind, seed, force_closes=seed % 2 == 1) for kind in KINDS for n in range(copies)]
     apps = {link.id: link.app for link in links}
     transport = "picows" if seed % 4 >= 2 else "websockets"
@@ -52,7 +58,7 @@ async def random_faults(cluster, seed, copies, rounds):
     await b.uncordon("b")
     await asyncio.gather(*(link.start(cluster, [a, b]) for link in links))
 
-    await asyncio.gather(*(link.play(rounds) for link in links))
+    await asyncio.gather(*(play(link, rounds) for link in links))
     await b.remove(*apps)
     await asyncio.sleep(25)
     collect_garbage()

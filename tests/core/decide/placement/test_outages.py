@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-from collections import Counter
 
 import pytest
 
@@ -13,6 +12,8 @@ from pydrm.core.commands.resources import EndQuarantine, PauseResources
 from pydrm.core.decide.suspension import ROUND_S
 from tests.core.build import through_bytes
 from tests.core.timed_cluster import timed_cluster
+
+pytestmark = pytest.mark.slow
 
 
 def outage(seed, **options):
@@ -42,7 +43,7 @@ def test_working_resources_stay(seed, failing_s):
     cluster, working, fail = outage(seed)
     tokens = [*map(cluster.token, working)]
 
-    fail(150, failing_s)
+    fail(100, failing_s)
 
     assert [*map(cluster.token, working)] == tokens
     assert through_bytes(cluster.state).digest == cluster.state.digest
@@ -61,16 +62,15 @@ def test_protocol_5_still_moves_them():
 def test_join_rebalances_the_working_resources_once(seed):
     cluster, working, fail = outage(seed)
     fail(120)
+    tokens = {id: cluster.token(id) for id in working}
 
     cluster.start("new")
     fail(30)
     cluster.even()
     cluster.settle()
-    tokens = [*map(cluster.token, working)]
     fail(60)
 
-    assert Counter(map(cluster.holder, working))["new"] >= len(working) / 4
-    assert [*map(cluster.token, working)] == tokens
+    assert [cluster.holder(id) for id in working if cluster.token(id) != tokens[id]] == ["new"] * 4
 
 
 def test_paused_resources_no_longer_count():

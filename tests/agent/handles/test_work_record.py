@@ -1,0 +1,94 @@
+"""The verdict that follows from work and failed attempts."""
+
+from __future__ import annotations
+
+import pytest
+
+from pydrm.agent.handles.work_record import MESSAGE_FAILURE_S, WorkRecord
+from pydrm.core.commands.handles import Streak
+from pydrm.core.state.records.failures import Failing, Fault, Origin, Scope
+
+THEIRS, OURS = Fault(Origin.THIRD_PARTY, "rejected"), Fault(Origin.APP, "internal error")
+
+
+def fail(record, scope, fault, *times_s):
+    for at_s in times_s:
+        record.failed(scope, fault, at_s, at_s * 1000)
+    return record
+
+
+def verdict(record):
+    streak = record.verdict
+    return streak.fault and (streak.since_ms / 1000, streak.fault.origin, streak.origin_since_ms / 1000)
+
+
+@pytest.mark.parametrize("scope", Scope)
+def test_failure_is_dated_from_the_first_in_a_row(scope):
+    threshold = {Scope.SESSION: 3, Scope.SILENCE: 3, Scope.MESSAGE: 3, Scope.HANDLER: 2}.get(scope, 1)
+    record = fail(WorkRecord(), scope, THEIRS, *range(1, threshold))
+    assert not record.is_failing and not record.is_own
+
+    fail(record, scope, THEIRS, threshold)
+
+    assert verdict(record) == (1, "third_party", 1)
+
+
+def test_work_restarts_the_count():
+    record = fail(WorkRecord(), Scope.MESSAGE, OURS, 1, 2)
+
+    record.worked([Scope.MESSAGE], 3000)
+
+    assert fail(record, Scope.MESSAGE, OURS, 4, 5).verdict == Streak()
+
+
+def test_reconnect_does_not_end_the_failure_of_a_callback():
+    record = fail(WorkRecord(), Scope.MESSAGE, OURS, 1, 2, 3)
+    assert verdict(fail(record, Scope.ATTEMPT, THEIRS, 10, 11)) == (1, "third_party", 10)
+
+    record.worked(record.proven_by(600, 100), 20_000)
+
+    assert verdict(record) == (1, "app", 20)
+
+
+@pytest.mark.parametrize(
+    ("open_s", "messages", "proven"),
+    [
+        (4.9, 0, ""),
+        (4.9, 3, "silence handler"),
+        (0, 4, "attempt session silence handler"),
+        (44, 0, "attempt"),
+        (60, 0, "attempt session handler callback"),
+        (120, 0, "attempt session silence handler callback"),
+    ],
+)
+def test_what_a_connection_proves(open_s, messages, proven):
+    assert WorkRecord(idle_timeout_s=60).proven_by(open_s, messages) == proven.split()
+
+
+def test_expired_failure_of_messages_resumes_with_the_next_one():
+    record = fail(WorkRecord(), Scope.MESSAGE, OURS, 1, 2, 3)
+
+    record.expire(3 + MESSAGE_FAILURE_S, 0)
+
+    assert record.verdict == Streak(worked=True)
+    assert verdict(fail(record, Scope.MESSAGE, OURS, 3600)) == (1, "app", 1)
+
+
+def test_new_holder_follows_the_cluster_until_it_has_a_verdict_of_its_own():
+    record, recorded = WorkRecord(), Failing("r", 1000, THEIRS, 5000, Scope.ATTEMPT)
+    record.inherit(recorded, 10)
+    assert verdict(fail(record, Scope.ATTEMPT, THEIRS, 11)) == (1, "third_party", 5)
+
+    record.worked(Scope, 12_000)
+    record.inherit(recorded, 13)
+
+    assert record.verdict == Streak(worked=True)
+
+
+def test_recovery_of_the_previous_holder_is_inherited():
+    record = WorkRecord()
+    record.inherit(Failing("r", 1000, OURS, 1000, Scope.MESSAGE), 10)
+
+    record.inherit(None, 11)
+
+    assert record == WorkRecord()

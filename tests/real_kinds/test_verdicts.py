@@ -1,0 +1,205 @@
+"""Which lasting situations count as failing. All resources of a test run at once, each with its own server."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter, defaultdict
+from functools import partial
+
+import pytest
+from aiohttp import web
+
+from pydrm import Permanent, Reconnect, Resource
+from tests.matrix.third_party import SIGNING_KEY
+from tests.real_kinds.cluster import run
+
+pytestmark = pytest.mark.slow
+
+FOREVER = 10_000
+WEBHOOK = {"secret": SIGNING_KEY, "allow": ["127.0.0.1/32"], "retry_schedule": [20] * 50}
+
+
+def socket(*messages, lasts_s=FOREVER, code=1000, reason="", every_s=None, **fields):
+    """A websocket whose server sends *messages*, once or *every_s* seconds, and then closes."""
+
+    async def serve(request):
+        response = web.WebSocketResponse()
+        await response.prepare(request)
+        reading = asyncio.ensure_future(response.receive())
+        while not reading.done():
+            for message in messages:
+                await response.send_str(message)
+            await asyncio.wait({reading}, timeout=every_s or lasts_s)
+            if not every_s:
+                break
+        await response.close(code=code, message=reason.encode())
+        return response
+
+    return "websocket", serve, {"on_message": "store", **fields}
+
+
+def stream(text="", lasts_s=0, **fields):
+    async def serve(request):
+        response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
+        await response.prepare(request)
+        await response.write(text.encode())
+        await asyncio.sleep(lasts_s)
+        return response
+
+    return "http_stream", serve, {"on_message": "store", **fields}
+
+
+def poll(text, **fields):
+    async def serve(request):
+        return web.Response(text=text, status=500 if request.query else 200)
+
+    return (
+        "http_poll",
+        serve,
+        {"interval": 10, "decode": "text", "on_response": "count", "on_change": "store", **fields},
+    )
+
+
+def webhook(status_of_first, topics="orders"):
+    async def serve(request):
+        return web.Response(status=status_of_first if await request.text() == "0" else 200)
+
+    return "webhook", serve, {"topics": topics, **WEBHOOK}
+
+
+# The origin, the time of the first failure, and the resource.
+FAILING = {
+    "token expired": ("third_party", 1, socket(lasts_s=1, code=4001, reason="token expired")),
+    "rejected after a greeting": ("third_party", 10, socket("hello", lasts_s=10, code=1008)),
+    "rejected in a message": ("third_party", 0, socket("hello", "revoked")),
+    "idle socket": ("third_party", 50, socket(idle_timeout=50)),
+    "idle stream": ("third_party", 50, stream(lasts_s=FOREVER, idle_timeout=50)),
+    "empty stream": ("third_party", 0, stream()),
+    "callback raises": ("app", 0, socket("bad", every_s=10)),
+    "stream's callback raises": ("app", 0, stream("retry: 9000\ndata: bad\n\n")),
+    "undecodable": ("unknown", 0, socket("{", every_s=10, decode="json")),
+    "on_change raises": ("app", 0, poll("bad")),
+    "later page fails": ("third_party", 0, poll("good", next_request="next")),
+    "hook hangs": ("app", 0, socket()),
+    "never ready": ("unknown", 0, ("custom", None, {})),
+    "gone": ("third_party", 0, webhook(410)),
+}
+
+WORKING = {
+    "one bad message": socket("bad"),
+    "some bad messages": socket("bad", "bad", "good", every_s=10),
+    "skipped messages": socket("skip", every_s=10),
+    "skipped responses": poll("skip"),
+    "quiet socket": socket(lasts_s=20),
+    "quiet socket with a private code": socket(lasts_s=20, code=4000, reason="idle timeout"),
+    "default idle timeout": stream(lasts_s=FOREVER),
+    "long poll": stream(lasts_s=20),
+    "empty stream with retry": stream("retry: 9000\n\n"),
+    "routine expiry": socket(lasts_s=50, code=4001, reason="token expired"),
+    "expiry after data": socket(*["good"] * 4, lasts_s=10, code=4001, reason="token expired"),
+    "requested reconnects": socket("reconnect"),
+    "max_age": socket(max_age=20),
+    "short streams": stream("retry: 9000\ndata: good\n\n"),
+    "short sockets": socket("good", lasts_s=3, give_up_after=0),
+    "one rejected event": webhook(422),
+    "hook recovered": webhook(200, topics="refunds"),
+    "never ready, but busy": ("custom", None, {}),
+}
+
+
+def register(calls, drm):
+    @drm.on_message
+    async def store(message):
+        match message.data:
+            case "bad":
+                raise KeyError("customer")
+            case "skip":
+                raise Permanent("not for us")
+            case "revoked":
+                raise Reconnect("login failed", origin="third_party")
+            case "reconnect":
+                message.reconnect()
+
+    @drm.on_message
+    async def count(response):
+        calls["responses"] += 1
+
+    @drm.on_message("next")
+    async def next_page(response):
+        return {"params": {"page": 2}}
+
+    @drm.on_assigned
+    async def load(hold):
+        calls[hold.resource.id] += 1
+        if hold.resource.id == "hook hangs":
+            await asyncio.Event().wait()
+        if hold.resource.id == "hook recovered" and calls[hold.resource.id] < 4:
+            raise ConnectionRefusedError
+
+    @drm.handler("custom", guarded=True)
+    async def custom(hold):
+        while True:
+            hold.note_message(int("busy" in hold.resource.id))
+            await asyncio.sleep(30)
+
+
+async def start(cluster, resources):
+    a, b = await cluster.start_pair(partial(register, Counter()))
+    for id, (kind, serve, fields) in resources.items():
+        url = f"{'ws' if kind == 'websocket' else 'http'}://{await cluster.serve_http(serve)}/"
+        await b.add(Resource(id, kind=kind, url=url, **fields))
+    for number in range(2):
+        await b.publish("orders", number)
+        await asyncio.sleep(1)
+    return a, b
+
+
+async def verdicts_around_deploy(a, b, seconds):
+    """Return each resource's origins and times, from a minute before node a stops until *seconds* after."""
+    seen = defaultdict(set)
+    for second in range(-60, seconds):
+        if second == 0:
+            await b.uncordon("b")
+            await a.stop()
+        for row in b.resources():
+            seen[row["id"]].add((row["origin"], row["failing_since"]))
+        await asyncio.sleep(1)
+    return seen
+
+
+def test_broken_links_are_failing_since_their_first_failure():
+    async def scenario(cluster):
+        began = cluster.clock.wall()
+        a, b = await start(cluster, {id: resource for id, (_, _, resource) in FAILING.items()})
+        await asyncio.sleep(160)
+
+        seen = await verdicts_around_deploy(a, b, 150)
+
+        assert {id: [*verdicts] for id, verdicts in seen.items()} == {
+            id: [(origin, pytest.approx(began + at_s + 2, abs=3))] for id, (origin, at_s, _) in FAILING.items()
+        }
+        assert b.status()["failing"]["total"] == len(FAILING) - 1  # without the paused webhook
+
+    run(scenario)
+
+
+def test_working_links_are_never_failing():
+    async def scenario(cluster):
+        a, b = await start(cluster, WORKING)
+        await asyncio.sleep(5)
+
+        assert await verdicts_around_deploy(a, b, 920) == {id: {(None, None)} for id in WORKING}
+
+    run(scenario)
+
+
+def test_failed_messages_are_forgotten_after_15_quiet_minutes():
+    async def scenario(cluster):
+        _, b = await start(cluster, {"r": socket("bad", "bad", "bad")})
+
+        await asyncio.sleep(890)
+        assert b.resource("r")["origin"] == "app"
+        await asyncio.sleep(20)
+        assert b.resource("r")["origin"] is None
+
+    run(scenario)
