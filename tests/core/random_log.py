@@ -29,6 +29,7 @@ from pydrm.core.commands.budgets import (
 from pydrm.core.commands.event_store import (
     Claim,
     ClaimDeliveries,
+    DiscardDeliveries,
     ForgetPublished,
     Publish,
     Publisher,
@@ -47,6 +48,7 @@ from pydrm.core.commands.handles import (
     Report,
     Save,
     SaveCheckpoints,
+    Streak,
 )
 from pydrm.core.commands.nodes import (
     Assess,
@@ -79,8 +81,10 @@ from pydrm.core.commands.resources import (
 from pydrm.core.commands.settings import (
     AddVoter,
     ChangeSettings,
+    ConfirmLog,
     EndRecovery,
     Form,
+    NoteFounding,
     RaiseProtocol,
     RemoveVoter,
     StartTokens,
@@ -92,6 +96,7 @@ from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.capabilities import REQUEST_HOOK
 from pydrm.core.state.records.definitions import Definition
 from pydrm.core.state.records.events import Delivery, DeliveryState
+from pydrm.core.state.records.failures import Fault, Origin
 from pydrm.core.state.records.nodes import Node, Role
 from pydrm.core.state.records.requirements import BUILT_IN_MARKERS
 from pydrm.core.state.records.settings import Settings
@@ -206,6 +211,9 @@ class RandomLog:
                 (6, self._renew_with_time),
                 (2, self._save_health),
                 (1, self._disable),
+                (1, self._confirm_log),
+                (1, lambda: NoteFounding(self.random.choice(["orders", "other"]), self.random.random() < 0.5)),
+                (2, lambda: DiscardDeliveries(self._some_dead_letters())),
             ]
         make = self.random.choices([maker for _, maker in makers], [weight for weight, _ in makers])[0]
         request = Request(make(), self._request_id() if self.random.random() < 0.5 else None)
@@ -251,6 +259,10 @@ class RandomLog:
     def _remove_voter(self) -> Command:
         voter = self.random.choice(self._settings().voters)
         return RemoveVoter(voter.name, voter.replica_id, self._settings().voters_revision)
+
+    def _confirm_log(self) -> Command:
+        voter = self.random.choice(self._settings().voters)
+        return ConfirmLog(voter.name, voter.replica_id, "process", voter.confirmed + self.random.choice([0, 1, 50]))
 
     def _raise_protocol(self) -> Command:
         return RaiseProtocol(self._settings().protocol + self.random.choice([0, 1, 1, 1, 2]))
@@ -377,9 +389,17 @@ class RandomLog:
         next_try_ms = self.random.choice([0, 0, 1_000])
         proven = self.random.random() < 0.2
         reports = (
-            HandleReport(claim.resource, claim.slot, claim.token, condition, "", next_try_ms, proven) for claim in some
+            HandleReport(claim.resource, claim.slot, claim.token, condition, "", next_try_ms, proven, self._streak())
+            for claim in some
         )
         return Report(node.name, node.incarnation, tuple(reports))
+
+    def _streak(self) -> Streak | None:
+        if not self._newest or self.random.random() < 0.5:
+            return None
+        fault = Fault(self.random.choice(list(Origin)), self.random.choice(["", "refused"]), self.random.random() < 0.3)
+        since_ms = self.random.choice([0, 1_000_000, 2_000_000 + 50 * len(self.said)])
+        return Streak(since_ms, self.random.choice([fault, fault, None]), self.random.random() < 0.3)
 
     def _fail(self) -> Command:
         report = self._report()
@@ -457,8 +477,11 @@ class RandomLog:
         return SettleDeliveries(one.node, one.incarnation, tuple(settlements))
 
     def _replay(self) -> Command:
+        return ReplayDeliveries(self._some_dead_letters())
+
+    def _some_dead_letters(self) -> tuple[tuple[str, int], ...]:
         dead = list(self.state.event_store.dead.values())
-        return ReplayDeliveries(tuple(self.random.sample(dead, min(len(dead), 3))))
+        return tuple(self.random.sample(dead, min(len(dead), 3)))
 
     def _forget(self) -> Command:
         return ForgetPublished(max(0, self.state.next_number - self.random.choice([0, 200, 2000])))
@@ -476,7 +499,9 @@ class RandomLog:
             return Place()
         some = self.random.sample(claims, self.random.randint(1, min(len(claims), 3)))
         failing_s = self.random.choice([0, 0, 0, 20, 3600])
-        failures = tuple(Failure(claim.resource, claim.slot, claim.token, "refused", failing_s) for claim in some)
+        failures = tuple(
+            Failure(claim.resource, claim.slot, claim.token, "refused", failing_s, self._streak()) for claim in some
+        )
         return GiveUp(node.name, node.incarnation, failures, 60_000)
 
     def _end_quarantine(self) -> Command:

@@ -149,7 +149,7 @@ def _last_renewal_ms(replay: Replay, path: Path) -> int:
 
 
 def _damaged(*damages: str) -> ConfigurationError:
-    return _unusable(f"{'; '.join(damages)}. This directory can neither start a node nor be recovered; {see('voters')}")
+    return _unusable(f"{'; '.join(damages)}. The state in this directory is unusable; {see('voters')}")
 
 
 def _too_new(path: Path) -> ConfigurationError:

@@ -314,6 +314,16 @@ def test_a_renewal_that_was_made_before_the_fence_does_not_undo_it():
     assert not holder.lease.valid(101.8)
 
 
+def test_lease_is_fenced_if_the_watchdog_acted_just_before_a_renewal_was_applied():
+    holder = joined()
+    command = renewal(holder, 101.0)
+    holder.lease.force_closed_at = 101.7
+
+    holder.apply(command, 101.71)
+
+    assert holder.keeper.over(101.72)
+
+
 def test_a_renewal_that_was_made_after_the_fence_restores_the_lease():
     """The incarnation stays the same, and the next end is reported again."""
     holder = joined()

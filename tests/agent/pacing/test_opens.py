@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import heapq
 import math
-from collections import Counter
+from collections import Counter, OrderedDict
 from itertools import count
 
 import pytest
 
-from pydrm.agent.pacing.opens import IDLE_LIMITS_MAX, OWN_QUEUE, Opens
+from pydrm.agent.pacing.opens import IDLE_LIMITS_MAX, OWN_QUEUE, Limit, Opens
 
 LEAST = 64
 TIMEOUT_S = 10.0
@@ -93,6 +93,17 @@ def test_server_that_accepts_100_per_second_sees_no_timeouts_from_three_nodes(de
         assert nodes.run() < 30 + delay_s + 2
 
     assert server.failures == 0
+
+
+@pytest.mark.parametrize(("failures", "grows"), [(1, True), (10, False)])
+def test_fast_attempt_raises_the_limit_only_if_few_others_fail(failures, grows):
+    limit = Limit(LEAST)
+    for _ in range(failures):
+        limit.failed()
+
+    limit.succeeded(0.5, load=LEAST)
+
+    assert limit.has_capacity(OrderedDict.fromkeys(range(LEAST), 0.0), now=0.0) is grows
 
 
 def test_limit_shrinks_when_the_server_rejects_attempts():

@@ -21,7 +21,7 @@ from pydrm.core.commands.handles import Release
 from pydrm.core.commands.nodes import Renew
 from pydrm.core.commands.request import Request
 from pydrm.core.commands.resources import AddResources, RemoveResources
-from pydrm.core.commands.settings import StartTokens
+from pydrm.core.commands.settings import EndRecovery, StartTokens
 from pydrm.core.decide import kept_checkpoints
 from pydrm.core.decide.placement import placement
 from pydrm.core.decide.protocol import PROTOCOL, protocol_active
@@ -31,7 +31,6 @@ from pydrm.core.state.changes import KeptDropped
 from pydrm.core.state.records import events
 from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.records.events import DeliveryState
-from pydrm.core.state.responses import Done
 from tests.core import random_log
 from tests.core.build import through_bytes
 from tests.core.random_log import STEP_MAX, RandomLog
@@ -139,17 +138,26 @@ def test_replica_from_a_snapshot_keeps_restores_and_expires_the_same_checkpoints
     assert dropped_by >= {AddResources, RemoveResources, Release, Renew}
 
 
-def test_random_logs_make_changes_with_each_command_of_protocol_3():
-    wanted = {command for command, row in COMMANDS.items() if row.protocol == 3}
+def test_random_logs_make_changes_with_every_command():
+    """A new command needs a generator in `RandomLog`, so that the tests above cover it."""
+    wanted = set(COMMANDS)
     for seed in range(100):
-        for request, outcome in RandomLog(seed, newest=True).go_on(1500 if wanted - {StartTokens} else 100):
+        for request, outcome in RandomLog(seed, newest=True).go_on(
+            1500 if wanted - {StartTokens, EndRecovery} else 100
+        ):
             assert outcome.bug is None
-            if outcome.changes and isinstance(outcome.response, Done):
+            if outcome.changes:
                 wanted.discard(type(request.command))
         if not wanted:
             break
 
     assert not wanted
+
+
+def test_random_log_records_failures():
+    log = RandomLog(seed=1, newest=True)
+
+    assert any(log.state.failing for _ in log.go_on(3000))
 
 
 @pytest.mark.slow

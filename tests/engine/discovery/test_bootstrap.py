@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 from msgspec.structs import replace
@@ -10,14 +12,15 @@ from msgspec.structs import replace
 from pydrm.engine.discovery import bootstrap
 from pydrm.engine.discovery.probe_results import ProbeResults
 from pydrm.engine.links.frames import ClusterSpec, ReplicaStatus
+from pydrm.engine.links.prober import SILENT
 from pydrm.errors import ClusterRefused
-from tests.engine.discovery.test_pods import member, new
+from tests.engine.discovery.test_pods import at, member, new
 from tests.engine.loops import on_a_loop
 
 
-def results_of(*replicas: ReplicaStatus) -> ProbeResults:
+def results_of(*replicas: ReplicaStatus, silent: Collection[str] = ()) -> ProbeResults:
     found = {one.address: one for one in replicas}
-    return ProbeResults(tuple(found), found, {})
+    return ProbeResults((*found, *silent), found, dict.fromkeys(silent, SILENT))
 
 
 def test_init_needs_a_replica_that_can_vote():
@@ -59,6 +62,55 @@ async def test_init_is_not_committed_after_slow_promises():
         await bootstrap.init(via, clock, replicas=2, voters=3, replaces="")
 
     assert commits == [False, False]
+
+
+def test_cluster_id_depends_only_on_the_replicas_and_the_voters():
+    """Rule 1."""
+    probed = results_of(new(1), new(2), new(3))
+
+    first, again, other = [
+        bootstrap.plan_init(probed, replicas=3, voters=voters, replaces="")[0] for voters in (3, 3, 1)
+    ]
+
+    assert first.cluster_id == again.cluster_id != other.cluster_id
+
+
+def test_first_promise_outlasts_the_last_commit():
+    """Rule 2."""
+    assert bootstrap.PROMISE_S > bootstrap._COLLECT_S + bootstrap.COMMIT_S
+
+
+@on_a_loop
+@pytest.mark.parametrize(
+    ("replicas", "silent", "rejection", "message"),
+    [(2, [at(3)], "", "cannot be asked"), (3, [], "", "expected 3"), (2, [], "it is stopping", "it is stopping")],
+)
+async def test_init_needs_a_promise_from_every_replica(replicas: int, silent: list[str], rejection: str, message: str):
+    """Rule 3."""
+    via = AsyncMock()
+    via.probe_all.return_value = results_of(new(1), new(2), silent=silent)
+    via.request.side_effect = lambda address, spec, commit: rejection if address == at(2) else ""
+
+    with pytest.raises(ClusterRefused, match=message):
+        await bootstrap.init(via, SimpleNamespace(now=lambda: 0.0), replicas=replicas, voters=3, replaces="")
+
+    assert not any(call.kwargs["commit"] for call in via.request.await_args_list)
+
+
+@on_a_loop
+async def test_recovery_is_not_committed_if_a_silent_address_responds_after_the_promises():
+    """Rule 5."""
+    via = AsyncMock()
+    via.probe_all.return_value = results_of(member(1), silent=[at(8)])
+    via.request.return_value = ""
+
+    with pytest.raises(ClusterRefused, match="has just responded"):
+        await bootstrap.recover(via, SimpleNamespace(now=lambda: 0.0), force=True)
+
+    assert [(call.args[0], call.kwargs["commit"]) for call in via.request.await_args_list] == [
+        (at(1), False),
+        (at(8), False),
+    ]
 
 
 def test_restarted_replica_does_not_return_to_a_replaced_cluster():

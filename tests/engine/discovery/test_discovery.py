@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import socket
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from msgspec.structs import replace
@@ -19,6 +21,7 @@ from pydrm.engine.discovery.discovery import Discovery
 from pydrm.engine.discovery.pods import Pod, PodListFailed
 from pydrm.engine.disk.data_directory import DataDirectory
 from pydrm.engine.links.frames import ClusterSpec, Probe, ProbeResponse, ReplicaStatus
+from pydrm.engine.links.prober import SILENT
 from pydrm.engine.membership.members import Members
 from pydrm.errors import Unavailable
 from tests.engine.loops import on_a_loop
@@ -27,27 +30,35 @@ from tests.engine.memory_disk import MemoryDisk
 MINE, THEIRS = "127.0.0.1:7001", "127.0.0.2:7001"
 PEER = ReplicaStatus("orders", "b", "id-b", "voter", THEIRS)
 SPEC = ClusterSpec("orders-1", (Voter("a", "id-a", MINE), Voter("b", "id-b", THEIRS)))
+THIRD = Voter("c", "id-c", "127.0.0.3:7001")
+MEMBER = replace(PEER, cluster_id="orders-1", voters=(*SPEC.voters, THIRD), revision=1)
+LEADER = replace(MEMBER, leads=True, has_quorum=True)
 
 
 class Replica:
     """
-    The new replica `a`. It acts as the owner, the transport and the clock of its `Discovery`.
+    The replica `a`. It acts as the owner, the transport and the clock of its `Discovery`.
 
     Attributes:
         records: The hosts that `discover` resolves to.
         response: The result of probing the other replica.
+        probed: The address of each probe so far.
     """
 
-    def __init__(self, **settings: Any) -> None:
+    def __init__(self, *, restarted: bool = False, **settings: Any) -> None:
         self.records = ["127.0.0.1", "127.0.0.2"]
         self.response: ProbeResponse | str = ProbeResponse(PEER)
         self.seconds, self.raft = 0.0, None
+        self.probed: list[str] = []
+        self.expect, self.found, self.relink = Mock(), Mock(), Mock()
         self.binds: tuple[str, ...] = ()
         self.errors: list[BaseException] = []
         self.state, self.status, self.prober = State(), EngineStatus(), self
         config = EngineConfig("orders", "a", "", MINE, {}, None, "", discover=("orders:7001",), voters_wanted=3)
         config = replace(config, **settings)
         self.directory = DataDirectory(None, "orders", "a", disk=MemoryDisk(), new_id=lambda: "id-a")
+        if restarted:
+            self.join(SPEC, 1)
         self.members = Members(config, self.directory, self.state)
         host = SimpleNamespace(clock=self, resolve=self.resolve)
         self.discovery = Discovery(config, self, self.members, self.directory, self, host)
@@ -66,13 +77,11 @@ class Replica:
         self.binds = binds
 
     async def probe(self, address: str, probe: Probe, timeout_s: float) -> ProbeResponse | str:
+        self.probed.append(address)
         return self.response
 
     def hellos(self) -> dict[str, Any]:
         return {}
-
-    def expect(self, addresses: object) -> None:
-        pass
 
     def join(self, spec: ClusterSpec, revision: int) -> None:
         self.directory.form(spec.cluster_id, {voter.name: voter.replica_id for voter in spec.voters})
@@ -82,6 +91,12 @@ class Replica:
 
     def discard(self, why: str) -> None:
         raise AssertionError(why)
+
+    async def run(self, seconds: float) -> None:
+        end = self.seconds + seconds
+        self.discovery.start()
+        await until(lambda: self.seconds >= end or self.errors)
+        await self.discovery.stop()
 
     def promise(self, sender: ReplicaStatus = PEER) -> ProbeResponse:
         return self.discovery.respond(Probe(sender, SPEC))
@@ -207,3 +222,175 @@ async def test_commands_use_discover_if_the_pods_cannot_be_listed():
     await replica.discovery.stop()
 
     assert (probed.listed, probed.found[THEIRS]) == ((MINE, THEIRS), PEER)
+
+
+def test_replica_promises_one_spec_at_a_time():
+    """Rule 2 in `bootstrap`."""
+    replica, other = Replica(), Probe(PEER, replace(SPEC, cluster_id="orders-2"))
+    replica.promise()
+
+    assert "another init or recover" in replica.discovery.respond(other).rejection
+    replica.seconds += bootstrap.PROMISE_S
+    assert replica.discovery.respond(other).rejection == ""
+
+
+def test_survivor_that_promises_a_recovery_leaves_its_cluster():
+    """Rule 4 in `bootstrap`."""
+    replica = Replica()
+    replica.join(SPEC, 1)
+    replica.hellos = lambda: {"b": None}
+
+    replica.discovery.respond(Probe(PEER, ClusterSpec("orders-2", (), ("orders-1",), recovers=True)))
+
+    assert replica.discovery.is_suspended
+    replica.relink.assert_called_once_with("b")
+
+
+@on_a_loop
+@pytest.mark.parametrize(("other", "joined"), [(PEER, ""), (MEMBER, ""), (LEADER, "orders-1")])
+async def test_new_replica_creates_nothing_and_joins_only_a_leader(other: ReplicaStatus, joined: str):
+    """Rules 1 and 2."""
+    replica = Replica()
+    replica.response = ProbeResponse(other)
+
+    await replica.run(60)
+
+    assert (replica.directory.identity.cluster_id, replica.errors) == (joined, [])
+
+
+@on_a_loop
+async def test_leader_is_not_joined_beside_a_second_cluster():
+    """Rule 2."""
+    replica, rival = Replica(), replace(MEMBER, node="c", replica_id="id-c", cluster_id="orders-2")
+    replica.probe = AsyncMock(side_effect=lambda address, *_: ProbeResponse(LEADER if address == THEIRS else rival))
+
+    await replica.run(3)
+
+    assert (replica.directory.empty, replica.errors) == (True, [])
+
+
+@on_a_loop
+async def test_leader_is_not_joined_before_this_pods_address_is_published():
+    """Rule 3 in `auto_bootstrap`."""
+    replica = Replica(list_pods=AsyncMock(return_value=[], namespace="shop"))
+    replica.records, replica.response = ["127.0.0.2"], ProbeResponse(LEADER)
+
+    await replica.run(3)
+
+    assert (replica.directory.empty, replica.errors) == (True, [])
+
+
+@on_a_loop
+async def test_member_with_quorum_keeps_probing_unknown_addresses_and_absent_voters():
+    """Rules 3 and 7."""
+    replica = Replica()
+    replica.join(SPEC, 1)
+    replica.members.hint([THIRD], 1)
+    replica.status = EngineStatus(has_majority=True)
+
+    await replica.run(12)
+
+    assert replica.probed.count(THIRD.address) > replica.probed.count(THEIRS) > 1
+
+
+@on_a_loop
+async def test_member_without_quorum_dials_newer_voters():
+    """Rule 3."""
+    replica = Replica()
+    replica.join(SPEC, 1)
+    replica.response = ProbeResponse(MEMBER)
+
+    await replica.run(1)
+
+    replica.expect.assert_called_with({"b": THEIRS, "c": THIRD.address})
+
+
+def test_member_of_a_replaced_cluster_exits_and_starts_afresh():
+    """Rule 4."""
+    replica = Replica()
+    replica.join(SPEC, 1)
+
+    replica.discovery.respond(Probe(replace(MEMBER, cluster_id="orders-2", replaces=("orders-1",))))
+
+    assert replica.directory.identity.obsolete == "cluster orders-1 was replaced by orders-2"
+    assert len(replica.errors) == 1
+
+
+@on_a_loop
+@pytest.mark.parametrize(
+    ("response", "waits", "exits"),
+    [
+        (SILENT, True, False),
+        (ProbeResponse(MEMBER), False, False),
+        (ProbeResponse(replace(LEADER, cluster_id="orders-2")), True, True),
+    ],
+)
+async def test_restarted_replica_waits_until_a_recovery_is_ruled_out(
+    response: ProbeResponse | str, waits: bool, exits: bool
+):
+    """Rule 5."""
+    replica = Replica(restarted=True)
+    replica.response = response
+
+    await replica.run(3)
+
+    assert (replica.discovery.is_suspended, bool(replica.errors)) == (waits, exits)
+
+
+@on_a_loop
+@pytest.mark.parametrize(
+    ("is_member", "response", "advice"),
+    [
+        (False, ProbeResponse(PEER), ["init"]),
+        (False, SILENT, []),
+        (True, SILENT, ["recover"]),
+        (True, ProbeResponse(LEADER), []),
+    ],
+)
+async def test_commands_are_advised_only_without_a_sign_of_quorum(
+    is_member: bool, response: ProbeResponse | str, advice: list[str]
+):
+    """Rule 6."""
+    replica = Replica()
+    replica.response = response
+    if is_member:
+        replica.join(SPEC, 1)
+
+    await replica.run(5)
+
+    assert re.findall(r"`pydrm (\w+)", replica.discovery.problem(replica.seconds, has_quorum=False)) == advice
+
+
+@on_a_loop
+async def test_recovery_is_not_advised_from_probes_that_precede_the_loss_of_quorum():
+    """Rule 6."""
+    replica = Replica()
+    replica.join(SPEC, 1)
+    await replica.run(5)
+
+    replica.discovery.problem(10, has_quorum=True)
+
+    assert replica.discovery.problem(60, has_quorum=False).endswith("not in contact with a leader")
+
+
+def test_directory_without_a_confirmed_entry_is_discarded():
+    """Rule 8."""
+    replica = Replica(restarted=True)
+    replica.discard = Mock()
+    me = replace(MEMBER.voters[0], confirmed=5, process="earlier")
+
+    replica.discovery.respond(Probe(replace(MEMBER, voters=(me, *MEMBER.voters[1:]))))
+
+    replica.discard.assert_called_once()
+
+
+@on_a_loop
+@pytest.mark.parametrize(("applied", "listens"), [(4, False), (5, True)])
+async def test_restarted_replica_listens_only_after_replaying_its_log(applied: int, listens: bool):
+    """Rule 8."""
+    replica = Replica(restarted=True)
+    replica.raft = SimpleNamespace(applied=applied, commit_index=5)
+
+    await replica.run(1)
+
+    assert (bool(replica.binds), replica.errors) == (listens, [])

@@ -174,3 +174,9 @@ def test_worker_whose_address_has_passed_to_a_replica_does_not_count():
     pods = [pod(1), pod(2, role=Role.UNCERTAIN), pod(3)]
 
     assert workloads(pods, new(1), replace(new(2), node="p3-0123abcd")) == set()
+
+
+def test_cluster_with_quorum_is_not_left_before_its_first_entry():
+    result = step([pod(1), pod(2)], member(1, revision=0), member(2, revision=0, has_quorum=True))
+
+    assert why(result) == "another replica has quorum"

@@ -175,3 +175,13 @@ def test_the_steps_end_and_never_remove_the_leader_or_add_a_stopping_replica(sto
 
     assert next_step(peers, "a", wanted) != Demote("a")
     assert {f"+{peer.name}" for peer in peers if peer.stopping}.isdisjoint(made)
+
+
+def test_surplus_vote_is_taken_from_the_most_crowded_zone():
+    """Rule 6."""
+    assert steps(voter("a", zone="x"), voter("b", zone="y"), voter("c", zone="x"), voter("d", zone="z")) == ["-c"]
+
+
+def test_voter_without_a_directory_does_not_stop_with_its_vote():
+    """Rule 8."""
+    assert steps(voter("a"), voter("b"), voter("c", stopping=True)) == ["-c"]
