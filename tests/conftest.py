@@ -5,13 +5,18 @@ from __future__ import annotations
 import gc
 import logging
 import os
+import resource
 import signal
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from hypothesis import HealthCheck, settings
+
+try:
+    from hypothesis import HealthCheck, settings
+except ModuleNotFoundError:
+    raise pytest.UsageError("the tests need the dev extra; install it with: pip install -e '.[dev]'") from None
 
 from tests.waiting import PATIENCE_S, collect_garbage
 
@@ -30,6 +35,16 @@ sys.dont_write_bytecode = False
 ENVIRONMENT = dict(os.environ)
 os.environ["SSL_CERT_FILE"] = os.devnull
 
+# All servers are on loopback, which a proxy cannot reach.
+for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
+    del os.environ[name]
+
+# macOS allows 256 open files by default.
+OPEN_FILES = 4096
+soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+if 0 <= soft < OPEN_FILES:
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard if 0 <= hard < OPEN_FILES else OPEN_FILES, hard))
+
 # The same examples on every run, however slow the machine is. tests/core/conftest.py raises their number.
 settings.register_profile("repeatable", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("repeatable")
@@ -46,12 +61,14 @@ PURE_FOLDERS = ("core", "simulation")
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Apply the markers that hold for a whole folder."""
+    """Apply the markers that hold for a whole folder, and skip what needs Linux."""
     folder = item.path.relative_to(Path(__file__).parent).parts[0]
     if folder in SLOW_FOLDERS and not item.get_closest_marker("smoke"):
         item.add_marker("slow")
     if folder in PURE_FOLDERS:
         item.add_marker("pure")
+    if sys.platform != "linux" and item.get_closest_marker("linux"):
+        item.add_marker(pytest.mark.skip(reason="needs Linux"))
 
 
 @pytest.hookimpl(wrapper=True)

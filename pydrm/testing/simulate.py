@@ -110,7 +110,7 @@ Task = Callable[[int], tuple[Life, float]]
 @contextmanager
 def _workers(options: argparse.Namespace) -> Iterator[Callable[[Task, range], Iterator[tuple[Life, float]]]]:
     """Yield an order-preserving `map` that runs a task for each seed in `options.jobs` processes."""
-    jobs = options.jobs or len(os.sched_getaffinity(0))
+    jobs = options.jobs or (len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1)
     if jobs == 1:
         yield map
         return

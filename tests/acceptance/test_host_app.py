@@ -98,6 +98,7 @@ def test_a_debugger_that_stops_all_threads_costs_the_lease_and_nothing_else(
 @pytest.mark.parametrize(
     ("thread", "loop"), [("app", "asyncio"), ("app", "uvloop"), ("engine", "asyncio"), ("engine", "uvloop")]
 )
+@pytest.mark.linux
 def test_stalled_node_has_released_before_others_take_over(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, thread: str, loop: str
 ):

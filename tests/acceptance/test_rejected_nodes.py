@@ -168,6 +168,7 @@ def memory_bytes(pid: int) -> int:
     return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
+@pytest.mark.linux
 def test_hostile_clients_cost_no_resources_and_little_memory(tmp_path: Path) -> None:
     """Garbage, endless frames, slow frames and half-open connections: ten of each at every node, repeatedly."""
     with make_scenario(tmp_path, resources=60) as scenario:

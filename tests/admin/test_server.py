@@ -318,6 +318,7 @@ def test_the_resources_in_a_body_are_read_at_once(content_type: str, body: bytes
     assert definitions(content_type, body) == [{"id": "r1"}, {"id": "r2"}]
 
 
+@pytest.mark.linux
 def test_localhost_is_served_at_each_of_its_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
     """A client that asks 127.0.0.1 must not miss an API at ::1."""
     real = socket.getaddrinfo

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import subprocess
 import sys
 from pathlib import Path
@@ -120,7 +121,7 @@ def test_empty_input_and_empty_listing_are_reported(tmp_path: Path, capsys: pyte
     ],
 )
 def test_no_terminal_or_locale_setting_causes_a_traceback(command: str, way: str) -> None:
-    line = way.format(f"{sys.executable} -m pydrm {command}")
+    line = way.format(f"{shlex.quote(sys.executable)} -m pydrm {command}")
     with served(FakeManager()) as url:
         ended = subprocess.run(
             ["bash", "-c", line],

@@ -14,6 +14,7 @@ from pathlib import Path
 from random import Random
 
 import msgspec
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from pydrm.core.commands.budgets import (
@@ -96,7 +97,7 @@ from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.capabilities import REQUEST_HOOK
 from pydrm.core.state.records.definitions import Definition
 from pydrm.core.state.records.events import Delivery, DeliveryState
-from pydrm.core.state.records.failures import Fault, Origin
+from pydrm.core.state.records.failures import Fault, Origin, Scope
 from pydrm.core.state.records.nodes import Node, Role
 from pydrm.core.state.records.requirements import BUILT_IN_MARKERS
 from pydrm.core.state.records.settings import Settings
@@ -342,7 +343,7 @@ class RandomLog:
         return replace(save, saves=tuple(replace(one, value=value) for one in save.saves))
 
     def _disable(self) -> Command:
-        return PauseResources(tuple(self.random.sample(IDS, 3)), "why", disabled=True)
+        return PauseResources(tuple(self.random.sample(IDS, 3)), "why", disabled=True, streak=self._streak() or UNSET)
 
     def _start_tokens(self) -> Command:
         return StartTokens(self.random.choice([0, 5000, 2**52]))
@@ -399,7 +400,10 @@ class RandomLog:
             return None
         fault = Fault(self.random.choice(list(Origin)), self.random.choice(["", "refused"]), self.random.random() < 0.3)
         since_ms = self.random.choice([0, 1_000_000, 2_000_000 + 50 * len(self.said)])
-        return Streak(since_ms, self.random.choice([fault, fault, None]), self.random.random() < 0.3)
+        origin_since_ms, scope = self.random.choice([0, since_ms]), self.random.choice(list(Scope))
+        return Streak(
+            since_ms, self.random.choice([fault, fault, None]), self.random.random() < 0.3, origin_since_ms, scope
+        )
 
     def _fail(self) -> Command:
         report = self._report()

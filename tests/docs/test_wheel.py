@@ -7,9 +7,12 @@ import sys
 import zipfile
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[2]
 
 
+@pytest.mark.skipif(not (ROOT / ".git").exists(), reason="needs a clone")
 def test_the_wheel_carries_the_pages_and_the_files_of_the_admin_page(
     tmp_path: Path, environment: dict[str, str]
 ) -> None:

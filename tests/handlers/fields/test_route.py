@@ -234,6 +234,7 @@ def test_websocket_lost_behind_a_proxy_fails_normally(
     assert "connection_lost" not in caplog.text
 
 
+@pytest.mark.linux
 @pytest.mark.parametrize("kind", KINDS)
 def test_every_kind_falls_back_from_an_unresponsive_address(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     looked_up(monkeypatch, "feed.example", addresses=("127.0.0.2", "127.0.0.1"))
@@ -247,6 +248,7 @@ def test_every_kind_falls_back_from_an_unresponsive_address(kind: str, monkeypat
     run_scenario(scenario)
 
 
+@pytest.mark.linux
 @pytest.mark.parametrize("kind", ["websockets", "picows", "redis_pubsub", "redis_stream"])
 def test_websockets_and_redis_fall_back_from_an_unresponsive_address(
     kind: Any, monkeypatch: pytest.MonkeyPatch
@@ -282,6 +284,7 @@ def test_websockets_and_redis_fall_back_from_an_unresponsive_address(
     run_scenario(scenario)
 
 
+@pytest.mark.linux
 def test_long_poll_has_a_shorter_connect_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http_client, "CONNECT_TIMEOUT_S", 0.2)
 

@@ -48,6 +48,7 @@ def named(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dialling, "resolve", resolve)
 
 
+@pytest.mark.linux
 @pytest.mark.usefixtures("named")
 def test_unresponsive_address_gets_a_head_start_and_the_full_timeout() -> None:
     async def scenario(port: int) -> None:
@@ -63,6 +64,7 @@ def test_unresponsive_address_gets_a_head_start_and_the_full_timeout() -> None:
         asyncio.run(scenario(port))
 
 
+@pytest.mark.linux
 @pytest.mark.usefixtures("named")
 def test_after_a_refusal_the_next_address_is_tried_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dialling, "HEAD_START_S", 60)
@@ -78,6 +80,7 @@ def test_after_a_refusal_the_next_address_is_tried_at_once(monkeypatch: pytest.M
         asyncio.run(scenario(port))
 
 
+@pytest.mark.linux
 @pytest.mark.usefixtures("named")
 def test_addresses_that_do_not_answer_are_named_after_the_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dialling, "HEAD_START_S", 0)  # the second address must have refused before the timeout
@@ -92,6 +95,7 @@ def test_addresses_that_do_not_answer_are_named_after_the_timeout(monkeypatch: p
         asyncio.run(scenario(port))
 
 
+@pytest.mark.linux
 @pytest.mark.usefixtures("named")
 def test_ended_hold_cancels_all_attempts() -> None:
     def guard(sock: socket.socket, *, shared: bool) -> None:

@@ -252,6 +252,7 @@ def test_unsolicited_response_is_not_matched_to_the_next_request():
     talk(scenario)
 
 
+@pytest.mark.linux
 def test_connection_is_not_reused_after_a_dns_change(monkeypatch: pytest.MonkeyPatch):
     """It might never become idle, and would stay connected to the old server."""
     monkeypatch.setattr(http_client, "LOOKUP_INTERVAL_S", 0)
