@@ -304,6 +304,18 @@ RESOURCES += [
 ]
 RESOURCES += [{"id": "newest first", "kind": "source.http", "url": "https://api.example.com", "trust_first_page": True}]
 
+# The same for 0.5.0.
+RESOURCES += [
+    {**required, "id": f"{required['kind']} {name} {number}", name: value}
+    for required, name in (
+        ({"kind": "websocket", "url": "wss://stream.example.com"}, "follow_redirects"),
+        ({"kind": "websocket", "url": "wss://stream.example.com"}, "address_guard"),
+        ({"kind": "http_stream", "url": "https://stream.example.com"}, "address_guard"),
+        ({"kind": "http_poll", "url": "https://api.example.com", "interval": 5}, "address_guard"),
+    )
+    for number, value in enumerate([True, "gold"])
+]
+
 # Each field refuses one of these, unless it may be anything.
 _NONSENSE: list[Any] = ["{nothing}", {"no": ["sense"]}, -1, "", [], "\0", [{}], True, 1e300]
 

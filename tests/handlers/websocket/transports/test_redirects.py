@@ -10,6 +10,7 @@ import pytest
 from pydrm import Websocket
 from pydrm.handlers.http.redirects import REDIRECTS_MAX
 from pydrm.testing.held import Held
+from tests.handlers.self_signed import SelfSigned
 from tests.handlers.websocket.test_kind import Inbox, server
 from tests.waiting import until
 
@@ -19,7 +20,7 @@ CREDENTIALS = {"headers": {"X-Key": "k", "User-Agent": "app"}, "subprotocols": [
 
 
 @contextlib.asynccontextmanager
-async def redirecting(location="", status=307):
+async def redirecting(location="", status=307, **options):
     """Redirect "/" to *location*, and greet at any other path. Yield the URL and the headers of each request."""
     requests = []
 
@@ -35,7 +36,7 @@ async def redirecting(location="", status=307):
         await connection.send("hello")
         await connection.wait_closed()
 
-    async with server(greet, process_request=respond) as url:
+    async with server(greet, process_request=respond, **options) as url:
         yield url, requests
 
 
@@ -92,6 +93,17 @@ def test_rejection_by_another_origin_mentions_the_missing_credentials():
     async def scenario():
         async with redirecting(status=401) as (other, _), redirecting(other) as (url, _):
             assert f"401, after a redirect to {other[:-1]}, which gets no credentials" in await outcome(url)
+
+    asyncio.run(scenario())
+
+
+def test_certificate_of_each_hop_is_verified(tmp_path):
+    own = SelfSigned(tmp_path / "server")
+
+    async def scenario():
+        async with redirecting("/new", ssl=own.context()) as (other, _), redirecting(f"wss{other[2:]}") as (url, _):
+            assert await outcome(f"wss{other[2:]}", tls_ca=str(own.certificate)) == "hello"
+            assert "after a redirect: [SSL: CERTIFICATE_VERIFY_FAILED]" in await outcome(url)
 
     asyncio.run(scenario())
 
