@@ -8,6 +8,7 @@ import pytest
 
 from pydrm import Resource
 from pydrm.cli.main import main
+from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.kinds.described import fields_of
 from tests.admin.fake_manager import FakeManager
 from tests.cli.served import served
@@ -81,6 +82,8 @@ def test_breaking_changes_are_reported_and_additions_are_not():
 def test_pydrm_add_makes_the_same_definitions_as_an_app(form, tmp_path):
     """A number that is 30 in one place and 30.0 in the other would be another definition."""
     file, node = tmp_path / "resources.json", FakeManager()
+    status = node.status() | {"protocol": {"in_force": PROTOCOL}}
+    node.status = lambda: status
     lines = [json.dumps(flat) for flat in RESOURCES]
     file.write_text(f"[{','.join(lines)}]" if form == "an array" else "\n".join(lines), encoding="utf-8")
 
