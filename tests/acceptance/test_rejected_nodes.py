@@ -8,6 +8,8 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+import pytest
+
 from pydrm.system.address import split_address
 from tests.acceptance.scenario import LEASE_TTL_S, Scenario, make_scenario
 from tests.waiting import PATIENCE_S

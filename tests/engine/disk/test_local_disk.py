@@ -249,6 +249,7 @@ def synced(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, list[str]]]:
     return seen
 
 
+@pytest.mark.linux
 def test_file_is_synced_before_the_rename_and_the_directory_after(tmp_path: Path, synced: list[tuple[str, list[str]]]):
     """Without the first sync a power loss could leave an empty file; without the second, the old file or none."""
     LocalDisk().replace(tmp_path / "identity.json", b"new")
@@ -256,6 +257,7 @@ def test_file_is_synced_before_the_rename_and_the_directory_after(tmp_path: Path
     assert synced == [("identity.json.new", ["identity.json.new"]), (tmp_path.name, ["identity.json"])]
 
 
+@pytest.mark.linux
 def test_directory_is_synced_after_creating_an_append_only_file(tmp_path: Path, synced: list[tuple[str, list[str]]]):
     """Otherwise the file, with everything appended to it, could be missing after a power cut."""
     LocalDisk().open(tmp_path / "journal").close()
