@@ -294,7 +294,7 @@ class Client:
             ClusterRefused: The cluster has no room for the event (reason "full"), too many webhooks match
                 ("invalid"), or *to* is not a webhook ("not-found").
             Unavailable: No quorum before the timeout. The event may still be published; retry the call if it has an
-                *event_id*.
+                *event_id*. With *to*, a retry may send it twice.
         """
         from pydrm.results import Publication
         from pydrm.text.payloads import JSON, encode_payload

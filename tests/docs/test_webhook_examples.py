@@ -102,7 +102,7 @@ def test_fast_feed_loses_nothing(monkeypatch, fault):
 
             async def faulty(message, *args, **options):
                 if message.data["seq"] == 70 and len(sockets) == 1:
-                    await until(page["outboxes"][message.hold].full)
+                    await until(message.state["outbox"].full)
                     if fault == "server closes":
                         await sockets[0].close()
                     elif fault == "reconnect":

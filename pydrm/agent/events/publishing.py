@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from hashlib import sha256
+from typing import Any
 
 from pydrm.agent.cluster import Proposer
 from pydrm.agent.reports.rejection import error_of
@@ -16,7 +17,7 @@ from pydrm.errors import ConfigurationError, Fenced
 from pydrm.results import Publication
 from pydrm.text.payloads import encode_payload
 
-__all__ = ["Publication", "Publishing", "event_id"]
+__all__ = ["Publication", "Publishing", "event_id", "given_options"]
 
 
 def event_id(*parts: str | int | bytes) -> str:
@@ -39,6 +40,11 @@ def event_id(*parts: str | int | bytes) -> str:
         hashed.update(b"%s%d:" % (type(part).__name__[:1].encode(), len(data)))
         hashed.update(data)
     return f"evt_{hashed.hexdigest()[:40]}"
+
+
+def given_options(to: str | Resource | None, content_type: str | None) -> dict[str, Any]:
+    """Return those of these arguments of `Hold.publish` that are set. An app's own test double may not accept them."""
+    return {name: value for name, value in (("to", to), ("content_type", content_type)) if value is not None}
 
 
 class Publishing:

@@ -8,7 +8,7 @@ from typing import Any, Protocol
 
 import attrs
 
-from pydrm.agent.events.publishing import Publication
+from pydrm.agent.events.publishing import Publication, given_options
 from pydrm.agent.handles.hold import Hold
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import HandlerError, Permanent
@@ -118,7 +118,7 @@ class Message:
         already have published the same event.
         """
         return await self.hold.publish(
-            topic, payload, event_id=event_id, to=to, content_type=content_type, timeout=seconds_of(timeout)
+            topic, payload, event_id=event_id, timeout=seconds_of(timeout), **given_options(to, content_type)
         )
 
     def _own_connection(self) -> MessageConnection:

@@ -14,7 +14,7 @@ from concurrent.futures import CancelledError, Future, InvalidStateError
 from functools import cache, partial
 from typing import Any, AnyStr, TypeVar, cast
 
-from pydrm.agent.events.publishing import Publication
+from pydrm.agent.events.publishing import Publication, given_options
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.message import Message
 from pydrm.core.state.records.resource import Json, Resource
@@ -261,7 +261,7 @@ class BlockingHold:
         """Publish an event, but only while this hold is valid."""
         return self._run(
             self._hold.publish(
-                topic, payload, event_id=event_id, to=to, content_type=content_type, timeout=seconds_of(timeout)
+                topic, payload, event_id=event_id, timeout=seconds_of(timeout), **given_options(to, content_type)
             )
         )
 
@@ -499,7 +499,7 @@ class BlockingMessage:
         timeout: Timeout = 10,
     ) -> Publication:
         """Publish an event derived from this message, but only while the hold is valid."""
-        return self.hold.publish(topic, payload, event_id=event_id, to=to, content_type=content_type, timeout=timeout)
+        return self.hold.publish(topic, payload, event_id=event_id, timeout=timeout, **given_options(to, content_type))
 
 
 @cache
