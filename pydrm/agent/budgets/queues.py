@@ -356,7 +356,7 @@ class _RequestQueue(msgspec.Struct, eq=False):
 
     Attributes:
         waiting: The number of waiting requests.
-        passed: Whether any request has been let through.
+        passed: Whether any request has been let through since the last cooldown.
     """
 
     lock: asyncio.Lock = msgspec.field(default_factory=asyncio.Lock)
@@ -391,6 +391,7 @@ class RequestQueues:
                 since = self._clock.now()
                 while self._in_cooldown(name):
                     queue.slow_start.begin()
+                    queue.passed = False
                     await self._clock.sleep(poll_s(self._clock.now() - since))
                 # Pause before a request rather than after it, so that the last one isn't delayed needlessly.
                 if queue.passed and queue.slow_start.runs:

@@ -93,6 +93,7 @@ class Launcher:
         token: int,
         *,
         give_up_after: int,
+        is_retry: bool,
     ) -> Handle:
         """Add a handle for *token* to the table, and run it in one of *tasks*."""
         key, state = assignment.key, self._node.cluster.state
@@ -106,6 +107,7 @@ class Launcher:
             backoff=Backoff(self._node.random),
             checkpoints=self._checkpoints,
             give_up_after=give_up_after,
+            is_retry=is_retry,
             on_change=self._listeners.on_change,
             on_give_up=self._listeners.on_give_up,
             on_open=self._listeners.on_open,
@@ -133,9 +135,10 @@ class Launcher:
             meter=Meter(self.timeline),
         )
         hold._state.work.inherit(state.failing.get(resource.id), self._node.clock.now())
-        if assignment.failed and (failing := state.failing.get(resource.id)) is not None:
+        nodes = sum(incarnation > 0 for _, incarnation in assignment.failed)
+        if nodes and (failing := state.failing.get(resource.id)) is not None:
             failing_s = self._node.clock.wall() - failing.since_ms / 1000
-            hold._state.earlier_failures = earlier_failures(len(assignment.failed) * give_up_after, failing_s)
+            hold._state.earlier_failures = earlier_failures(nodes * give_up_after, failing_s)
         # Tokens and revisions come from one counter, so this checkpoint's schedule is that of an older definition.
         saved = state.checkpoints.get(key) if has_schedule(resource.kind) else None
         if saved is not None and saved.token < record.revision:

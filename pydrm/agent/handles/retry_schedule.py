@@ -11,6 +11,7 @@ after too many failures in a row, or after failing for too long. It never starts
     Rule 5.  After a rejected login, the backoff grows faster and has less jitter. Servers ban clients that keep trying.
     Rule 6.  After server errors, a poll soon waits for its interval or `quarantine`, whichever is shorter.
     Rule 7.  The end of an outage ends the backoff, but not the minimum wait of the `Decision`.
+    Rule 8.  After a quarantine, or in a trial, one failure gives the resource up again, unless it has worked first.
 """
 
 from __future__ import annotations
@@ -99,12 +100,14 @@ class RetrySchedule:
         "_timer",
         "_wait",
         "backoff",
+        "is_retry",
     )
 
     def __init__(
         self, backoff: Backoff, give_up_after: int, clock: Clock, quarantine_s: float, log: OutageLog | None
     ) -> None:
         self.backoff = backoff
+        self.is_retry = False  # for rule 8
         self._give_up_after = give_up_after
         self._clock = clock
         self._quarantine_s = quarantine_s
@@ -184,7 +187,7 @@ class RetrySchedule:
         elif self._timer is None:
             now = self._clock.now()
             self._failing_since = now if self._failing_since is None else self._failing_since
-            left_s = self._failing_since + FAILING_S * max(self._give_up_after / _FAILING_TIMES, 1) - now
+            left_s = self._failing_since + FAILING_S * max(self._limit / _FAILING_TIMES, 1) - now
             self._timer = asyncio.get_running_loop().call_later(max(left_s, 0), self._on_timer, status)
 
     def stop_timer(self) -> None:
@@ -192,6 +195,10 @@ class RetrySchedule:
         if self._timer is not None:
             self._timer.cancel()
         self._timer = self._failing_since = None
+
+    @property
+    def _limit(self) -> int:
+        return min(self._give_up_after, 1) if self.is_retry else self._give_up_after
 
     def _on_timer(self, status: HandleStatus) -> None:
         self._timer = None
@@ -220,7 +227,7 @@ class RetrySchedule:
             # Early attempts don't count, or frequent requests for them would cause a quarantine.
             least = self._give_up_after if decision.step is Step.MOVE else 0
             self._failures = max(self._failures + (not hold._state.early.is_early), least)
-            gives_up = status.stage is HandleStage.LIVE and 0 < self._give_up_after <= self._failures
+            gives_up = status.stage is HandleStage.LIVE and 0 < self._limit <= self._failures
             delay = max(delay, DECISION_S if gives_up else 0.0)
         else:
             self.stop_timer()
@@ -235,14 +242,11 @@ class RetrySchedule:
 
     def _backoff_s(self, status: HandleStatus, hold: Hold, attempt: FailedAttempt) -> float:
         """Return the next backoff, by rules 4 to 6."""
-        # A poll or a source is only open after a success.
-        has_polled = status.opened_at is not None and is_connectionless(hold.resource.kind)
-        backoff, has_worked = self.backoff, has_polled or status.has_worked or status.was_stable()
-        backoff.tries += 0 if has_worked or hold._state.work.verdict.worked else hold._state.earlier_failures
-        hold._state.earlier_failures = 0
+        backoff, state = self.backoff, hold._state
+        backoff.tries, state.earlier_failures = backoff.tries + state.earlier_failures, 0
         if attempt.interval_s:
             least_s, steps = min(_POLL_FACTOR ** min(backoff.tries, 8), attempt.interval_s, self._quarantine_s), 1
-        elif _is_rejected_login(attempt) and not has_worked:
+        elif _is_rejected_login(attempt) and not _has_worked(status, hold):
             least_s, steps = _REJECTION_PART * backoff.ceiling_s, _REJECTION_STEPS
         else:
             return backoff.next_s()
@@ -269,7 +273,7 @@ class RetrySchedule:
         else:
             self._short_lived += 1
             # An application that keeps requesting reconnects must not connect more often than one that keeps failing.
-            rests = 0 < self._give_up_after <= self._short_lived
+            rests = 0 < self._limit <= self._short_lived
             delay = max(self.backoff.next_s(), REST_S if rests else 0.0)
         status.report_reconnect(why, delay, is_repeated=self._short_lived > 1)
         return delay
@@ -283,6 +287,8 @@ class RetrySchedule:
 
     def _reset_if_stable(self, status: HandleStatus) -> bool:
         """Forget earlier failures if the last connection was stable, and return whether it was."""
+        if status.hold is not None and _has_worked(status, status.hold):
+            self.is_retry, status.hold._state.earlier_failures = False, 0
         if is_stable := status.was_stable():
             self.backoff.reset()
             self._failures = self._short_lived = 0
@@ -302,6 +308,13 @@ def _scope_of(attempt: FailedAttempt, error: BaseException, decision: Decision, 
     # Servers drop quiet connections, which then work again.
     is_relapse = is_custom and was_open and decision.counts and not is_lost_connection(error)
     return Scope.HANDLER if is_relapse else attempt.scope
+
+
+def _has_worked(status: HandleStatus, hold: Hold) -> bool:
+    """Return whether the last run did some work, however short it was."""
+    # A poll or a source is only open after a success.
+    has_fetched = status.opened_at is not None and is_connectionless(hold.resource.kind) and not hold._state.untested
+    return has_fetched or status.has_worked or status.was_stable()
 
 
 def _is_rejected_login(attempt: FailedAttempt) -> bool:

@@ -44,7 +44,7 @@ class HealthMonitor:
             node.cluster,
             handles=handles.newest_first,
             third_party_of=third_party_of,
-            may_give_up=lambda definition: self._configured_limit(resource_of(definition)) > 0,
+            may_give_up=lambda definition: self.failure_limit(resource_of(definition)) > 0,
             clock=node.clock,
             retry_s=node.settings.quarantine_s,
         )
@@ -100,15 +100,13 @@ class HealthMonitor:
     def gone(self) -> None:
         self._self_check.wake()
 
-    def failure_limit(self, assignment: Assignment, resource: Resource) -> int:
-        """Return the number of consecutive failures after which this node gives up this assignment, or 0 for never."""
-        limit = self._configured_limit(resource)
-        # This node gave the resource up once, and so has every other node since: one more failure is enough.
+    def is_retry(self, assignment: Assignment) -> bool:
+        """Return whether this node has given the resource up before, or takes it as a trial."""
         here = (self._node.name, self._node.incarnation)
-        is_retry = here in assignment.failed or resource.id == self._self_check.trial
-        return min(limit, 1) if is_retry else limit
+        return here in assignment.failed or assignment.resource == self._self_check.trial
 
-    def _configured_limit(self, resource: Resource) -> int:
+    def failure_limit(self, resource: Resource) -> int:
+        """Return the number of consecutive failures after which this node gives *resource* up, or 0 for never."""
         number = resource.get("give_up_after", self._node.settings.give_up_after)
         return number if isinstance(number, int) else self._node.settings.give_up_after
 

@@ -1,0 +1,134 @@
+"""The rules of `RetrySchedule`, in their order."""
+
+import asyncio
+
+import pytest
+
+from pydrm.core.state.records.failures import Scope
+from pydrm.errors import Reconnect, Temporary
+from pydrm.system.backoff import Backoff
+from tests.agent.agent_cluster import until
+from tests.agent.scripted import Provider, in_virtual_time, raising, responding
+
+pytestmark = pytest.mark.pure
+
+
+@in_virtual_time
+async def test_stable_connection_resets_the_backoff_and_the_count():
+    provider = Provider(raising(ConnectionResetError, open_s=6), "ab")
+    provider.add("r")
+    await asyncio.sleep(120)
+
+    assert len(set(provider.nodes_of("r"))) == 1
+    assert len(provider.attempts["r"]) == 20
+
+
+@pytest.mark.parametrize(("attempt_s", "give_up_after", "attempts"), [(0, 4, 4), (15, 10, 3)])
+@in_virtual_time
+async def test_resource_moves_after_too_many_failures_or_too_long(attempt_s, give_up_after, attempts):
+    async def fail(hold):
+        await asyncio.sleep(attempt_s)
+        raise TimeoutError
+
+    provider = Provider(fail, "ab", give_up_after=give_up_after)
+    provider.add("r")
+    await until(lambda: len(set(provider.nodes_of("r"))) == 2)
+
+    assert len(provider.attempts["r"]) == attempts + 1
+
+
+@pytest.mark.parametrize("error", [lambda: Temporary("busy", delay=10), lambda: Reconnect("again")])
+@in_virtual_time
+async def test_requested_delay_or_reconnect_is_no_failure(error):
+    provider = Provider(raising(error), give_up_after=2, quarantine_s=3600)
+    provider.add("r")
+    await until(lambda: len(provider.attempts["r"]) == 3, 100)
+
+    assert not provider.assignment("r").failed
+
+
+@in_virtual_time
+async def test_early_attempt_is_no_failure():
+    provider = Provider(responding(500, wait_s=100), give_up_after=2)
+    provider.add("r")
+    await asyncio.sleep(1)
+    provider.handle("r").reconnect()
+    await asyncio.sleep(2)
+
+    assert (len(provider.attempts["r"]), provider.state.quarantined) == (2, {})
+
+
+@in_virtual_time
+async def test_next_holder_tries_at_once_and_continues_the_backoff():
+    provider = Provider(responding(500), "abc")
+    provider.add("r")
+    await asyncio.sleep(43)
+
+    nodes = provider.nodes_of("r")
+    first, second, third = map(nodes.count, dict.fromkeys(nodes))
+    assert first >= 8 and second + third <= 6
+
+
+@in_virtual_time
+async def test_next_holder_of_a_resource_that_was_not_given_up_starts_a_new_backoff():
+    provider = Provider(raising(lambda: Reconnect("rejected"), open_s=10), "ab")
+    provider.add("r")
+    await until(lambda: "r" in provider.state.failing)
+    provider.script = responding(500)
+    provider.attempts.clear()
+    provider.drain(provider.claim("r").node)
+    await asyncio.sleep(3)
+
+    assert len(provider.attempts["r"]) >= 5
+
+
+@pytest.mark.parametrize(
+    "script", [responding(401), responding(403), responding(None, denied=True), responding(None, scope=Scope.SESSION)]
+)
+@in_virtual_time
+async def test_revoked_key_causes_few_logins_and_every_node_tries_it(script):
+    provider = Provider(script, "abc")
+    provider.add("r")
+    await asyncio.sleep(60)
+
+    assert len(provider.attempts["r"]) <= 7
+    assert set(provider.nodes_of("r")) == set("abc")
+
+
+@pytest.mark.parametrize(("interval_s", "longest_s"), [(40, 40), (86_400, 60)])
+@in_virtual_time
+async def test_poll_soon_waits_for_its_interval_or_the_quarantine(interval_s, longest_s):
+    provider = Provider(responding(500, interval_s=interval_s), give_up_after=0)
+    provider.add("r")
+    await until(lambda: len(provider.attempts["r"]) == 5, 200)
+
+    assert provider.waits("r") == pytest.approx([1.1 * least for least in (1, 8, longest_s, longest_s)], rel=0.11)
+
+
+@pytest.mark.parametrize(
+    ("script", "attempts"),
+    [(responding(500), 2), (responding(500, wait_s=9), 1), (raising(lambda: Temporary("busy", delay=9)), 1)],
+)
+@in_virtual_time
+async def test_end_of_an_outage_ends_only_the_backoff(script, attempts, monkeypatch):
+    monkeypatch.setattr(Backoff, "next_s", lambda self: 30.0)
+    provider = Provider(script)
+    provider.add("r")
+    await asyncio.sleep(1)
+    provider.handle("r").end_backoff(in_app=False)
+    await asyncio.sleep(5)
+
+    assert len(provider.attempts["r"]) == attempts
+
+
+@pytest.mark.parametrize(("open_s", "messages", "has_worked"), [(6, 0, True), (1, 10, True), (1, 1, False)])
+@in_virtual_time
+async def test_drop_after_a_quarantine_reconnects_at_once_only_after_work(open_s, messages, has_worked):
+    provider = Provider(responding(500))
+    provider.add("r")
+    await until(lambda: provider.state.quarantined)
+    provider.script = raising(ConnectionResetError, open_s=open_s, messages=messages)
+    await until(lambda: provider.is_open("r"), 70)
+    await asyncio.sleep(open_s + 0.5)
+
+    assert (provider.is_open("r"), "r" in provider.state.quarantined) == (has_worked, not has_worked)
