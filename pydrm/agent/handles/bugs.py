@@ -56,7 +56,7 @@ def log_bug(hold: Hold, component: str, error: BaseException) -> bool:
     if _is_expected(error):
         return False
     loop = asyncio.get_running_loop()
-    logged, key = _logged.setdefault(loop, {}), (hold.node, _signature(error))
+    logged, key = _logged.setdefault(loop, {}), (hold.node, signature_of(error))
     if len(logged) >= _TRACEBACKS_MAX:
         logged.clear()
     logged_at, repeats = logged.get(key, (float("-inf"), 0))
@@ -103,8 +103,8 @@ def _is_expected(error: BaseException) -> bool:
     return False
 
 
-def _signature(error: BaseException) -> object:
+def signature_of(error: BaseException) -> object:
     """Return a key that is equal for repeats of one bug. Messages differ, because they quote ids and data."""
     places = tuple((frame.f_code.co_filename, line) for frame, line in walk_tb(error.__traceback__))
-    members = frozenset(map(_signature, error.exceptions)) if isinstance(error, BaseExceptionGroup) else None
+    members = frozenset(map(signature_of, error.exceptions)) if isinstance(error, BaseExceptionGroup) else None
     return type(error).__qualname__, places, members

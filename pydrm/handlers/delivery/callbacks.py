@@ -12,6 +12,7 @@ import inspect
 import logging
 import sys
 from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
 from random import SystemRandom
 from typing import Any, Literal, NoReturn, TypeVar
 
@@ -20,7 +21,6 @@ import attrs
 from pydrm.agent.handles.failure import RETRIED_CALLBACK, FailedAttempt, Step, decide
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.message import Message
-from pydrm.agent.handles.redaction import loggable, without_secrets
 from pydrm.agent.handles.run import is_failure, restore_cancellations
 from pydrm.agent.handles.running_call import NotCalled, lost_sends
 from pydrm.agent.handles.work_record import CALLBACK_SCOPES
@@ -36,10 +36,8 @@ from pydrm.errors import (
     Unavailable,
 )
 from pydrm.handlers.delivery.counters import Counts
-from pydrm.handlers.delivery.log_fields import log_fields
 from pydrm.handlers.delivery.retries import Retried, Retries
 from pydrm.system.clock import Clock, Random, SystemClock
-from pydrm.system.log import event
 
 # Takes a `Message` or a kind-specific subclass. Only http_poll uses the return value.
 Callback = Callable[[Any], Awaitable[Any]]
@@ -162,6 +160,8 @@ async def call(
     cancellations = _begin(hold, counts, is_new=not continues)
     try:
         result = await callback(message)
+        if counts.failure_log.failing:
+            counts.failure_log.succeeded(hold, _name_of(callback))
         if hold._state.work.failures is not None:
             _record_done(hold, continues)
         return result
@@ -177,7 +177,8 @@ async def call(
             raise
         counts.callback_failures += 1
         hold._state.meter.errors += 1
-        _log_failure(hold, logger, error, consequence or f"{describe(message)} is not redelivered ({_HINT})")
+        consequence = consequence or f"{describe(message)} is not redelivered ({_HINT})"
+        counts.failure_log.failed(hold, _name_of(callback), error, logger, consequence)
         attempt = FailedAttempt.in_callback(error)
         if attempt.raised is Permanent:
             _record_done(hold, continues)
@@ -209,6 +210,8 @@ async def _call_until_done(
             lost_sends.set(lost := list[tuple[int, Exception]]())
             try:
                 result = await callback.function(message)
+                if counts.failure_log.failing:
+                    counts.failure_log.succeeded(hold, callback.name)
                 if hold._state.work.failures is not None:
                     _record_done(hold, continues)
                 return result
@@ -223,18 +226,21 @@ async def _call_until_done(
                 hold._state.meter.errors += 1
                 attempt = FailedAttempt.in_callback(error)
                 decision = decide(attempt, RETRIED_CALLBACK)
+                log = partial(counts.failure_log.failed, hold, callback.name, error, logger)
                 if decision.step is Step.SKIP:
                     counts.callback_failures += 1
-                    _log_failure(hold, logger, error, f"{describe(message)} is skipped, because the error is permanent")
+                    log(f"{describe(message)} is skipped, because the error is permanent")
                     _record_done(hold, continues)
                     return None
                 if reconnects and any(token == hold.token and _is_caused(error, by) for token, by in lost):
                     # No retry could succeed, because the connection is only replaced after this call.
                     counts.callback_failures += 1
-                    _log_failure(hold, logger, error, f"its connection is lost, so {describe(message)} and {_DROPPED}")
+                    log(f"its connection is lost, so {describe(message)} and {_DROPPED}")
                     raise Reconnect("a callback cannot send on a lost connection") from None
                 if is_last:
+                    log(f"its connection is lost and reconnect was called, so {describe(message)} and {_DROPPED}")
                     raise RetriesEnded("the connection was lost while a message was being retried") from None
+                log(f"{describe(message)} is retried, and later messages wait")
                 retries = retries or Retries(callback, hold, describe(message), logger)
                 delay_s = retries.failed(error, attrs.evolve(attempt, scope=Scope.CALLBACK), decision)
             finally:
@@ -301,13 +307,8 @@ def _is_caused(error: BaseException, by: Exception) -> bool:
     return False
 
 
-def _log_failure(hold: Hold, logger: logging.Logger, error: BaseException, consequence: str) -> None:
-    logger.error(
-        "a callback failed; %s",
-        without_secrets(hold, consequence),
-        exc_info=loggable(hold, error),
-        extra=event("callback.failed", log_fields(hold)),
-    )
+def _name_of(callback: Callback) -> str:
+    return str(getattr(callback, "__name__", type(callback).__name__))
 
 
 def with_policy_of(registered: Callback, wrapper: Callback) -> Callback:

@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 import attrs
 
+from pydrm.handlers.delivery.failure_log import FailureLog
 from pydrm.monitoring.instruments import Histogram
 from pydrm.results import MessageCounts
 from pydrm.system.clock import SystemClock
@@ -20,11 +21,12 @@ class Counts:
 
     Attributes:
         callback_failures: Messages that were dropped because their callback raised an exception.
-        dropped_messages: Messages that arrived after the lease expired.
+        dropped_messages: Messages that had arrived when their connection was closed or the lease expired.
         overflowed_messages: Messages dropped from a full queue.
         undecodable_messages: Messages that were not the valid JSON or text that `decode` asks for.
         cut_off_entries: Entries that Redis trimmed from a stream before they were read, as far as it reports them.
         callback_seconds: Callback durations, measured with *now*.
+        failure_log: Counts and logs the repeats of each exception in a callback.
     """
 
     callback_failures: int = 0
@@ -33,6 +35,7 @@ class Counts:
     undecodable_messages: int = 0
     cut_off_entries: int = 0
     callback_seconds: Histogram = attrs.field(factory=Histogram, eq=False)
+    failure_log: FailureLog = attrs.field(factory=FailureLog, eq=False)
     now: Callable[[], float] = attrs.field(default=SystemClock().now, eq=False)
 
     def lost(self) -> MessageCounts:

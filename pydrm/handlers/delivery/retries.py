@@ -1,5 +1,5 @@
 """
-Backoff, logging and status for callbacks with `on_error="retry"`.
+Backoff and status for callbacks with `on_error="retry"`.
 
 A message is retried in place: the handler waits, so later messages and the checkpoint wait too. The failures don't
 count against the resource or its node. Another node would use the same database, and moving the resource would discard
@@ -16,7 +16,7 @@ import attrs
 
 from pydrm.agent.handles.failure import Decision, FailedAttempt
 from pydrm.agent.handles.hold import Hold
-from pydrm.agent.handles.redaction import loggable, without_secrets
+from pydrm.agent.handles.redaction import without_secrets
 from pydrm.agent.handles.run import described
 from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
 from pydrm.handlers.delivery.log_fields import log_fields
@@ -28,9 +28,6 @@ BACKOFF_MAX_S = 5.0
 
 # A lower bound, so that `Temporary(delay=0)` doesn't keep a processor busy.
 DELAY_MIN_S = 0.01
-
-# The failures of one message are logged at ERROR level at most once in this interval.
-LOG_INTERVAL_S = 60.0
 
 _REMEDY = "; to skip it, raise Permanent or set the checkpoint"
 
@@ -62,26 +59,11 @@ class Retries:
         self._subject = without_secrets(hold, subject)
         self._logger = logger
         self._backoff = Backoff(callback.random, cap_s=BACKOFF_MAX_S)
-        self._attempts = 0
-        self._logged_at = float("-inf")
         self._stays, hold.stays = hold.stays, True
         hold._state.running_call.is_retrying = True
 
     def failed(self, error: BaseException, attempt: FailedAttempt, decision: Decision) -> float:
-        """Log and report a failed attempt. Return the seconds until the next one."""
-        self._attempts += 1
-        now = self._callback.clock.now()
-        level = logging.DEBUG
-        if now - self._logged_at >= LOG_INTERVAL_S:
-            level, self._logged_at = logging.ERROR, now
-        self._logger.log(
-            level,
-            "a callback failed; %s is retried, and later messages wait (attempt %d)",
-            self._subject,
-            self._attempts,
-            exc_info=loggable(self._hold, error),
-            extra=event("callback.failed", log_fields(self._hold)),
-        )
+        """Report a failed attempt. Return the seconds until the next one."""
         cause = described(self._hold, error)
         detail = f"callback {self._callback.name!r} is stuck on {self._subject}: {cause}"
         self._hold._state.early.postpone(decision.not_before_s)

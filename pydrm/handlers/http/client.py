@@ -194,6 +194,7 @@ class HttpClient:
         status_only: bool = False,
         redirects: bool = False,
         validated_at: str = "",
+        on_content: Callable[[], None] | None = None,
     ) -> HttpResponse:
         """
         Send one request under *hold* and return the response.
@@ -202,6 +203,8 @@ class HttpClient:
             status_only: Return only the raw start of the body, which may then be too long, malformed or endless.
             redirects: Follow redirects. The limits then apply to each hop.
             validated_at: See `follow_redirects`.
+            on_content: Called when the content of a successful response begins. Leading whitespace doesn't count,
+                because servers send it to keep a long poll alive.
 
         Raises:
             RequestFailed: No complete response arrived within *timeout_s*, or it is malformed.
@@ -213,7 +216,14 @@ class HttpClient:
 
             async def send(hop: Request) -> HttpResponse:
                 last = await self.send(
-                    hold, hop.method, hop.url, hop.headers, hop.body, timeout_s=timeout_s, bytes_max=bytes_max
+                    hold,
+                    hop.method,
+                    hop.url,
+                    hop.headers,
+                    hop.body,
+                    timeout_s=timeout_s,
+                    bytes_max=bytes_max,
+                    on_content=on_content,
                 )
                 return attrs.evolve(last, is_redirected=True) if next(hops) else last
 
@@ -239,7 +249,7 @@ class HttpClient:
                     content = await _drain(response, bytes_max)
                 else:
                     decompress = self._unpacks and not sending.unpacked
-                    content = b"" if method == "HEAD" else await _read(response, bytes_max, decompress=decompress)
+                    content = b"" if method == "HEAD" else await _read(response, bytes_max, decompress, on_content)
                 return HttpResponse(response.status, response.headers, content, url)
         except TimeoutError as error:
             cause = f"no response within {timeout_s:g} s"
@@ -529,10 +539,14 @@ async def _drain(response: aiohttp.ClientResponse, bytes_max: int) -> bytes:
     return start
 
 
-async def _read(response: aiohttp.ClientResponse, bytes_max: int, *, decompress: bool) -> bytes:
+async def _read(
+    response: aiohttp.ClientResponse, bytes_max: int, decompress: bool, on_content: Callable[[], None] | None
+) -> bytes:
     """Return the whole body. If it exceeds *bytes_max*, close the connection and raise BodyTooLong."""
-    length = response.content_length
+    length, on_content = response.content_length, on_content if response.status < 300 else None
     if length is not None and length <= bytes_max and "Content-Encoding" not in response.headers:
+        if on_content is not None:
+            on_content()
         return await response.read()
     if length is not None and length > bytes_max:
         response.close()
@@ -543,6 +557,9 @@ async def _read(response: aiohttp.ClientResponse, bytes_max: int, *, decompress:
     async for chunk in response.content.iter_chunked(READ_BYTES):
         chunks.append(decompressor.feed(chunk, bytes_max - size))
         size += len(chunks[-1])
+        if on_content is not None and chunks[-1].strip():
+            on_content()
+            on_content = None
         if size > bytes_max:
             response.close()
             raise BodyTooLong(f"the body has more than {bytes_max} bytes")

@@ -196,6 +196,7 @@ class HookedClient:
         bytes_max: int,
         redirects: bool = False,
         validated_at: str = "",
+        on_content: Callable[[], None] | None = None,
     ) -> HttpResponse:
         """See `HttpClient.send` and `RequestHook.send`."""
 
@@ -213,6 +214,7 @@ class HookedClient:
                 bytes_max=bytes_max,
                 redirects=redirects,
                 validated_at=validated_at,
+                on_content=on_content,
             )
 
         return await self._hook.send(url, headers, send, timeout_s=timeout_s)

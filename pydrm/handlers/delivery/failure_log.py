@@ -1,0 +1,92 @@
+"""
+`FailureLog`: logs the exceptions of a node's message callbacks, without one traceback for each message.
+
+Each distinct exception is logged at ERROR level when it first occurs, and then with a count once per interval. The
+repeats in between are logged at DEBUG level. It has ended once a callback that raised it has succeeded, and it has not
+recurred for a while.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from math import inf
+
+import attrs
+
+from pydrm.agent.handles.bugs import LOG_INTERVAL_S, signature_of
+from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.redaction import loggable, without_secrets
+from pydrm.handlers.delivery.log_fields import log_fields
+from pydrm.system.log import event
+
+# Without this wait, a bug that affects every other message would begin and end with each of them.
+QUIET_S = 60.0
+
+_BUGS_MAX = 1000
+_RESOURCES_MAX = 100_000
+
+
+@attrs.define(eq=False)
+class _Bug:
+    """The repeats of one exception. `ending` is set while a success is more recent than the last of them."""
+
+    logger: logging.Logger
+    error_name: str
+    count: int = 0
+    logged_at: float = -inf
+    ending: asyncio.TimerHandle | None = None
+
+
+class FailureLog:
+    """
+    Use it on the application's event loop.
+
+    Attributes:
+        failing: The exceptions since the last success, by resource and callback. If it is empty, skip `succeeded`.
+    """
+
+    def __init__(self) -> None:
+        self.failing: dict[tuple[str, str], set[object]] = {}
+        self._bugs: dict[object, _Bug] = {}
+
+    def failed(self, hold: Hold, callback: str, error: BaseException, logger: logging.Logger, consequence: str) -> None:
+        """Log that the function named *callback* has raised *error*, and the *consequence* for its message."""
+        if len(self._bugs) >= _BUGS_MAX or len(self.failing) >= _RESOURCES_MAX:
+            self._bugs.clear()
+            self.failing.clear()
+        # One `except` clause may turn different exceptions into the same one.
+        cause = error.__cause__ or error.__context__
+        key = (callback, signature_of(error), None if cause is None else signature_of(cause))
+        self.failing.setdefault((hold.resource.id, callback), set()).add(key)
+        bug = self._bugs.setdefault(key, _Bug(logger, type(error).__name__))
+        bug.count += 1
+        if bug.ending is not None:
+            bug.ending.cancel()
+            bug.ending = None
+        level, now = logging.DEBUG, asyncio.get_running_loop().time()
+        if now - bug.logged_at >= LOG_INTERVAL_S:
+            level, bug.logged_at = logging.ERROR, now
+        if logger.isEnabledFor(level):
+            logger.log(
+                level,
+                "a callback failed; %s%s",
+                without_secrets(hold, consequence),
+                f" ({bug.count} such failures on this node so far)" if bug.count > 1 else "",
+                exc_info=loggable(hold, error),
+                extra=event("callback.failed", log_fields(hold)),
+            )
+
+    def succeeded(self, hold: Hold, callback: str) -> None:
+        """Record that the function named *callback* has returned."""
+        for key in self.failing.pop((hold.resource.id, callback), ()):
+            if (bug := self._bugs.get(key)) is not None and bug.ending is None:
+                bug.ending = asyncio.get_running_loop().call_later(QUIET_S, self._end, key, callback, log_fields(hold))
+
+    def _end(self, key: object, callback: str, fields: dict[str, object]) -> None:
+        bug = self._bugs.pop(key, None)
+        if not self._bugs:
+            self.failing.clear()
+        if bug is not None and bug.count > 1:
+            text = "callback %r no longer raises %s, after %d failures on this node"
+            bug.logger.info(text, callback, bug.error_name, bug.count, extra=event("callback.recovered", fields))
