@@ -17,6 +17,7 @@ from tests.matrix.sites import AFTER, MESSAGE, OPENING, RELEASE, REQUEST
 
 HOUR_S = 3600
 WORK_S = 3
+HOOKS = ("on_connect", "on_request")
 
 
 @attrs.frozen
@@ -235,6 +236,14 @@ async def reconnects_while_busy(cell):
     return await _reconnect(cell, count, 8)
 
 
+async def reconnects_while_hung(cell):
+    """The call would never return. It has run for `drain_timeout`, and has no shorter timeout of its own."""
+    await _start_blocked(cell, blocks=1, interval=HOUR_S, timeout=60 if cell.site.name in HOOKS else None)
+    await asyncio.sleep(DRAIN_S)
+    count = (lambda: cell.attempts) if cell.site.when == MESSAGE else lambda: len(cell.calls)
+    return await _reconnect(cell, count, CLOSE_S + 2)
+
+
 async def reconnects_while_failing(cell):
     if cell.site.name == "server":
         cell.server.status = 500
@@ -301,7 +310,7 @@ def may_overrun(site, form):
 
 
 def uses_pool(site, form):
-    return form == "def" and site.name in ("on_connect", "on_request")
+    return form == "def" and site.name in HOOKS
 
 
 def opens(site, form):
@@ -315,6 +324,11 @@ def has_connection(site, form):
 
 def is_busy(site, form):
     return has_connection(site, form) and may_wait(site, form) and (opens(site, form) or site.when == MESSAGE)
+
+
+def is_async_call(site, form):
+    """A handler that is not ready is restarted after 35 s instead."""
+    return form in ("async", "yield") and site.when in (OPENING, MESSAGE) and site.name not in ("handler", "open")
 
 
 def _event(name, applies, experiment, *arguments, rule, is_slow=False):
@@ -349,5 +363,6 @@ EVENTS = [
     _event("slow move", may_wait, is_released, "move", SLOW_S, rule="is cancelled", is_slow=True),
     _event("reconnect open", has_connection, reconnects_while_open, rule="reopens"),
     _event("reconnect busy", is_busy, reconnects_while_busy, rule="reopens"),
+    _event("reconnect hung", is_async_call, reconnects_while_hung, rule="reopens"),
     _event("reconnect failing", lambda site, form: site.when == OPENING, reconnects_while_failing, rule="reopens"),
 ]

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import inspect
 import logging
+from functools import partial
 
 from aiohttp import web
 
@@ -24,6 +26,16 @@ def run(scenario, *arguments):
 
     with VirtualTime() as clock, Ports() as ports:
         return clock.run(main(Cluster(clock, ports)))
+
+
+def with_cluster(test):
+    """Make the coroutine function *test*, whose first argument is a `Cluster`, an ordinary test."""
+
+    def wrapper(**arguments):
+        run(partial(test, **arguments))
+
+    wrapper.__signature__ = inspect.signature(partial(test, None))
+    return wrapper
 
 
 class Cluster(logging.Handler):

@@ -248,6 +248,28 @@ async def test_handle_stays_fenced_until_its_tasks_have_ended(ending):
     assert fenced_while_closing == [True] and handle.token not in fence.tokens()
 
 
+@in_virtual_time
+async def test_force_close_still_waits_for_a_sender_that_is_stopping():
+    cluster, handle = await start()
+    may_stop, cancellations = asyncio.Event(), []
+
+    async def sender():
+        while not may_stop.is_set():
+            try:
+                await may_stop.wait()
+            except asyncio.CancelledError as error:
+                cancellations.append(error)
+
+    handle.spawn(sender())
+    cluster.remove("r")
+    await asyncio.sleep(10)
+    before = (len(cancellations), handle.token in handle._fence.tokens(), bool(cluster.released()))
+    may_stop.set()
+
+    await until(cluster.released)
+    assert before == (2, True, False)
+
+
 @pytest.mark.parametrize(
     ("function", "cause", "is_bug"),
     [
@@ -398,6 +420,20 @@ async def test_reconnect_while_opening_is_passed_to_the_reconnector():
 
     await asyncio.sleep(60)
     assert (reasons, log) == (["new password"], ["begins"])
+
+
+@pytest.mark.parametrize(("send_s", "has_finished"), [(8, True), (999, False)])
+@in_virtual_time
+async def test_reconnector_waits_for_a_sender_within_drain_timeout(send_s, has_finished):
+    seen = []
+    _, handle = await start(logged_runs([], reconnector=lambda why: seen.append(send.done())))
+    await until(lambda: handle.works)
+    send = handle.spawn(run_app(handle.hold, "sender", asyncio.sleep, send_s))
+
+    handle.reconnect()
+
+    await asyncio.sleep(21)
+    assert seen == [has_finished]
 
 
 @in_virtual_time

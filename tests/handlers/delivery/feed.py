@@ -1,0 +1,97 @@
+"""One resource "r" whose server has no replay, with a callback that a test controls. It runs in virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import threading
+
+from aiohttp import web
+
+from pydrm import Resource
+from tests.matrix.third_party import _encode, read_command
+
+
+class Feed:
+    """
+    Attributes:
+        work: The callback awaits it with each message.
+        started, handled: The messages for which the callback was called, and for which it returned.
+        replies: What the server has received.
+        connections: The transport of each connection so far.
+    """
+
+    def __init__(self, cluster, kind="websocket", work_s=0.05):
+        self.cluster, self.kind, self.work_s = cluster, kind, work_s
+        self.work = lambda message: asyncio.sleep(self.work_s)
+        self.started, self.handled, self.replies, self.connections = [], [], [], []
+        self._senders = []
+
+    async def start(self, *, has_peer=False, transport="websockets", on_message="retry", **fields):
+        """Open the resource on node a, which is `drm`."""
+        if has_peer:
+            self.drm, b = await self.cluster.start_pair(self._register, websocket_transport=transport)
+        else:
+            self.drm = await self.cluster.start_node(self._register, websocket_transport=transport)
+        if self.kind == "redis_pubsub":
+            fields |= {"url": f"redis://{await self.cluster.serve_tcp(self._serve_redis)}", "channels": "c"}
+        else:
+            scheme = "ws" if self.kind == "websocket" else "http"
+            fields |= {"url": f"{scheme}://{await self.cluster.serve_http(self._serve_http)}"}
+        await self.drm.add(Resource("r", kind=self.kind, decode="json", on_message=on_message, **fields))
+        if has_peer:
+            await b.uncordon("b")
+        await asyncio.sleep(1)
+        return self
+
+    async def send(self, numbers):
+        """Send *numbers* on each open connection, and let them arrive."""
+        for transport, send in zip(self.connections, self._senders, strict=True):
+            for number in () if transport.is_closing() else numbers:
+                await send(b"%d" % number)
+        await asyncio.sleep(0.01)
+
+    @property
+    def handle(self):
+        return self.drm._node.agent.handle("r", self.drm.resource("r")["token"])
+
+    @property
+    def dropped(self):
+        return self.drm._built_in.counts.dropped_messages
+
+    def _register(self, drm):
+        async def callback(message):
+            self.started.append(message.data)
+            await self.work(message)
+            self.handled.append(message.data)
+
+        drm.on_message("retry", on_error="retry")(callback)
+        drm.on_message("skip")(callback)
+
+        @drm.on_message(on_error="retry")
+        def blocking(message):
+            threading.Event().wait(self.work_s)
+            self.handled.append(message.data)
+
+    async def _serve_http(self, request):
+        is_socket = self.kind == "websocket"
+        response = web.WebSocketResponse() if is_socket else web.StreamResponse()
+        response.content_type = "text/event-stream"
+        await response.prepare(request)
+        self.connections.append(request.transport)
+        self._senders.append(response.send_bytes if is_socket else lambda data: response.write(b"data: %s\n\n" % data))
+        if not is_socket:
+            await asyncio.Event().wait()
+        async for reply in response:
+            self.replies.append(int(reply.data))
+        return response
+
+    async def _serve_redis(self, reader, writer):
+        async def publish(data):
+            writer.write(_encode([b"message", b"c", data]))
+
+        self.connections.append(writer.transport)
+        self._senders.append(publish)
+        with contextlib.suppress(ConnectionError, asyncio.CancelledError), contextlib.closing(writer):
+            while words := await read_command(reader):
+                writer.write(_encode([words[0].lower(), b"c", 1]) if b"SUBSCRIBE" in words[0] else b"+OK\r\n")

@@ -1,0 +1,336 @@
+"""What becomes of queued messages when their connection is closed. The timeouts are the defaults, in virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from pydrm import Reconnect
+from tests.handlers.delivery.feed import Feed
+from tests.real_kinds.cluster import with_cluster
+
+TEN = [*range(10)]
+
+SOCKETS = {"websockets": {}, "picows": {"transport": "picows"}, "drop_oldest": {"when_full": "drop_oldest"}}
+QUEUES = {
+    **{name: ("websocket", options) for name, options in SOCKETS.items()},
+    "stream": ("http_stream", {}),
+    "stream with a queue": ("http_stream", {"when_full": "disconnect"}),
+    "pubsub": ("redis_pubsub", {}),
+}
+each_queue = pytest.mark.parametrize(("kind", "options"), QUEUES.values(), ids=QUEUES)
+each_kind = pytest.mark.parametrize("kind", ["websocket", "http_stream", "redis_pubsub"])
+
+
+async def fail(message):
+    raise OSError("the database is down")
+
+
+async def hang(message):
+    await asyncio.Event().wait()
+
+
+async def succeed(message):
+    pass
+
+
+async def acknowledge(message):
+    await asyncio.sleep(0.05)
+    await message.reply(str(message.data))
+
+
+# --- releases --------------------------------------------------------------------------------------------------------
+
+
+@each_queue
+@with_cluster
+async def test_move_delivers_the_queue(cluster, kind, options):
+    feed = await Feed(cluster, kind).start(has_peer=True, **options)
+    await feed.send(TEN[:5])
+    await feed.send(TEN[5:])
+
+    await feed.drm.move("r", "b")
+
+    await asyncio.sleep(2)
+    assert (feed.handled, feed.dropped, len(feed.connections)) == (TEN, 0, 2)
+    assert not cluster.logged("callback.abandoned")
+
+
+@pytest.mark.parametrize("callback", ["retry", "skip", "blocking"])
+@each_queue
+@with_cluster
+async def test_stop_delivers_for_half_of_close_timeout_and_counts_the_rest(cluster, kind, options, callback):
+    feed = await Feed(cluster, kind, work_s=0.4).start(on_message=callback, **options)
+    await feed.send(TEN[:5])
+    await feed.send(TEN[5:])
+
+    await feed.drm.stop()
+
+    [record] = cluster.logged("callback.abandoned")
+    assert (feed.handled, feed.dropped) == ([0, 1, 2], 7) and record.endswith("dropped: 7")
+
+
+@with_cluster
+async def test_deadline_applies_to_a_callback_that_never_yields(cluster):
+    async def compute(message):
+        if message.data == 0:
+            await asyncio.sleep(0.1)
+        cluster.clock.advance(0.4)
+
+    feed = await Feed(cluster).start()
+    feed.work = compute
+    await feed.send(TEN)
+
+    await feed.handle.end(2, 20)
+
+    assert (feed.handled, feed.dropped) == ([0, 1, 2], 7)
+
+
+@with_cluster
+async def test_last_callback_and_on_released_keep_their_time(cluster):
+    feed, saved = await Feed(cluster).start(), []
+    feed.work = lambda message: asyncio.sleep([0.1, 0.8, 1.7][message.data])
+
+    @feed.drm.on_released
+    async def save(hold):
+        await asyncio.sleep(1.8)
+        saved.append(hold.valid)
+
+    await feed.send(TEN)
+    await feed.drm.stop()
+
+    assert (feed.handled, saved) == ([0, 1, 2], [True])
+
+
+@pytest.mark.parametrize(("work", "dropped"), [(succeed, 0), (fail, 10)])
+@each_kind
+@with_cluster
+async def test_empty_or_blocked_queue_does_not_delay_a_release(cluster, kind, work, dropped):
+    feed = await Feed(cluster, kind).start()
+    feed.work = work
+    await feed.send(TEN)
+
+    await asyncio.wait_for(feed.handle.end(2, 20), 0.01)
+
+    assert (feed.dropped, len(cluster.logged("callback.abandoned"))) == (dropped, dropped > 0)
+
+
+@pytest.mark.parametrize(("overlap", "handled", "dropped"), [(False, TEN, 1), (True, [*TEN, 10], 0)])
+@with_cluster
+async def test_message_that_arrives_during_a_move_is_lost_only_without_overlap(cluster, overlap, handled, dropped):
+    feed = await Feed(cluster, work_s=0.09).start(has_peer=True, overlap=overlap)
+    await feed.send(TEN)
+    await feed.drm.move("r", "b")
+    await asyncio.sleep(0.6)
+
+    await feed.send([10])
+
+    await asyncio.sleep(2)
+    assert (sorted(feed.handled), feed.dropped) == (handled, dropped)
+
+
+@with_cluster
+async def test_queue_behind_a_checkpoint_is_left_to_the_next_holder(cluster):
+    feed = await Feed(cluster, work_s=0.3).start()
+    feed.handle.hold.note_checkpoint(0)
+    await feed.send(TEN)
+
+    await feed.drm.stop()
+
+    assert (feed.handled, feed.dropped) == ([0], 0)
+
+
+@pytest.mark.parametrize("command", ["pause", "remove"])
+@each_kind
+@with_cluster
+async def test_pause_and_removal_drop_the_queue(cluster, kind, command):
+    feed = await Feed(cluster, kind, work_s=0.3).start()
+    await feed.send(TEN)
+
+    await getattr(feed.drm, command)("r")
+
+    await asyncio.sleep(2)
+    assert (feed.handled, feed.dropped) == ([0], 9)
+
+
+@each_queue
+@with_cluster
+async def test_lost_hold_ends_a_drain(cluster, kind, options):
+    feed = await Feed(cluster, kind, work_s=0.3).start(**options)
+    await feed.send(TEN)
+    asyncio.get_running_loop().call_later(0.4, feed.handle.force_close)
+
+    await feed.handle.end(2, 20)
+
+    assert (feed.started, feed.handled, feed.dropped) == ([0, 1], [0], 9)
+
+
+# --- reconnects ------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("kind", ["websocket", "http_stream"])
+@with_cluster
+async def test_raising_reconnect_drops_the_queue(cluster, kind):
+    async def reject(message):
+        raise Reconnect("the session has expired")
+
+    feed = await Feed(cluster, kind).start()
+    feed.work = reject
+
+    await feed.send(TEN)
+
+    await asyncio.sleep(2)
+    assert (feed.started, feed.dropped, len(feed.connections)) == ([0], 9, 2)
+
+
+@each_kind
+@with_cluster
+async def test_reconnect_delivers_everything_however_long_it_takes(cluster, kind):
+    feed = await Feed(cluster, kind, work_s=3).start()
+    await feed.send(TEN)
+
+    await feed.drm.reconnect("r")
+
+    await asyncio.sleep(33)
+    assert (feed.started, feed.handled, len(feed.connections)) == (TEN, TEN, 2)
+
+
+@pytest.mark.parametrize("reason", ["reconnect", "max_age", "move"])
+@pytest.mark.parametrize("options", SOCKETS.values(), ids=SOCKETS)
+@with_cluster
+async def test_queued_messages_can_be_acknowledged(cluster, options, reason):
+    feed = await Feed(cluster).start(has_peer=reason == "move", max_age=1.3 if reason == "max_age" else 99, **options)
+    feed.work = acknowledge
+    await feed.send(TEN)
+
+    if reason != "max_age":
+        await (feed.drm.move("r", "b") if reason == "move" else feed.drm.reconnect("r"))
+
+    await asyncio.sleep(1)
+    assert feed.replies == TEN and feed.connections[0].is_closing()
+
+
+@with_cluster
+async def test_queue_that_is_never_empty_does_not_prevent_a_reconnect(cluster):
+    feed, sent = await Feed(cluster, work_s=0.02).start(), [*TEN]
+    await feed.send(TEN)
+
+    await feed.drm.reconnect("r")
+    while not feed.connections[0].is_closing() and len(sent) < 500:
+        sent.append(len(sent))
+        await feed.send(sent[-1:])
+
+    await asyncio.sleep(5)
+    assert len(sent) < 500 and (feed.handled, len(feed.connections)) == (sent, 2)
+
+
+@pytest.mark.parametrize("max_age", [99, 2])
+@with_cluster
+async def test_running_sender_finishes_and_a_new_one_waits_for_the_next_connection(cluster, max_age):
+    feed = await Feed(cluster).start(max_age=max_age)
+    hold = feed.handle.hold
+
+    async def request(data):
+        await asyncio.sleep(int(data))
+        await hold.send(data)
+        return len(feed.connections)
+
+    hold.wrap_send(request)
+    running = asyncio.create_task(feed.drm.send("r", "3"))
+    await asyncio.sleep(0.1)
+    if max_age == 99:
+        await feed.drm.reconnect("r")
+    await asyncio.sleep(2)
+
+    assert ((await feed.drm.send("r", "0")).reply, (await running).reply) == (2, 1)
+
+
+@each_queue
+@with_cluster
+async def test_only_an_explicit_reconnect_ends_the_retries_on_a_lost_connection(cluster, kind, options):
+    feed = await Feed(cluster, kind).start(**options)
+    feed.work = fail
+    await feed.send(TEN)
+    feed.connections[0].close()
+    await asyncio.sleep(1)
+
+    feed.handle.reconnect(replaces=False)
+    await feed.drm.resume("r")
+    await asyncio.sleep(10)
+    assert (feed.dropped, len(feed.connections)) == (0, 1)
+
+    await feed.drm.reconnect("r")
+    await asyncio.sleep(6)
+    assert (feed.dropped, len(feed.connections), feed.drm.resource("r")["state"]) == (10, 2, "open")
+
+
+@with_cluster
+async def test_message_gets_a_last_attempt_before_its_retries_end(cluster):
+    feed = await Feed(cluster).start()
+    feed.work = fail
+    await feed.send(TEN)
+    feed.connections[0].close()
+    await asyncio.sleep(5)
+
+    feed.work = succeed
+    await feed.drm.reconnect("r")
+
+    await asyncio.sleep(3)
+    assert (feed.handled, len(feed.connections)) == (TEN, 2)
+
+
+@each_kind
+@with_cluster
+async def test_reconnect_keeps_retrying_a_message_of_a_live_connection(cluster, kind):
+    feed = await Feed(cluster, kind).start()
+    feed.work = fail
+    await feed.send(TEN)
+
+    await feed.drm.reconnect("r")
+    await asyncio.sleep(35)
+    feed.work = succeed
+
+    await asyncio.sleep(7)
+    assert (feed.handled, len(feed.connections)) == (TEN, 2)
+
+
+@pytest.mark.parametrize(("callback", "handled"), [("retry", TEN), ("skip", TEN[1:])])
+@each_kind
+@with_cluster
+async def test_reconnect_ends_a_hung_callback_and_keeps_the_queue(cluster, kind, callback, handled):
+    feed = await Feed(cluster, kind).start(on_message=callback)
+    feed.work = hang
+    await feed.send(TEN)
+    feed.work = succeed
+
+    await feed.drm.reconnect("r")
+    await asyncio.sleep(19)
+    assert feed.started == [0]
+
+    await asyncio.sleep(4)
+    assert (feed.handled, len(feed.connections), len(cluster.logged("callback.failed"))) == (handled, 2, 1)
+
+
+@with_cluster
+async def test_reconnect_drops_the_queue_if_the_callback_hangs_again(cluster):
+    feed = await Feed(cluster).start()
+    feed.work = hang
+    await feed.send(TEN)
+
+    await feed.drm.reconnect("r")
+
+    await asyncio.sleep(45)
+    assert (feed.started, feed.dropped, len(feed.connections)) == ([0, 0], 10, 2)
+
+
+@pytest.mark.parametrize("callback", ["retry", "blocking"])
+@with_cluster
+async def test_slow_callback_survives_max_age_and_a_thread_survives_reconnect(cluster, callback):
+    feed = await Feed(cluster, work_s=25).start(on_message=callback, max_age=3)
+    await feed.send([0, 1])
+
+    feed.handle.reconnect(replaces=callback == "blocking")
+
+    await asyncio.sleep(51)
+    assert (feed.handled, feed.dropped) == ([0, 1], 0)
