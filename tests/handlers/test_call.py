@@ -13,6 +13,8 @@ from typing import Any
 import pytest
 from redis.asyncio import Redis
 
+from pydrm.agent.handles.early_attempts import EarlyAttempts
+from pydrm.agent.handles.hold import HoldState
 from pydrm.agent.handles.message import Message
 from pydrm.agent.handles.running_call import RunningCall
 from pydrm.core.state.records.resource import Resource
@@ -166,14 +168,16 @@ class _Hold:
         self.valid = valid
         self.has_secrets = False
         self.calls = 0
-        self.running_call = RunningCall()
-        self.meter = Meter()
+        self._state = HoldState(EarlyAttempts(SystemClock()), Meter(), RunningCall(SystemClock()))
         self.resource = Resource("r1", kind="held")
         self.token = 7
         self.node = "a"
 
     def redact(self, text: str) -> str:
         return text
+
+    def _record_failure(self, attempt: object) -> None:
+        pass
 
     def call_begins(self) -> None:
         self.calls += 1

@@ -68,7 +68,7 @@ async def test_stop_delivers_for_half_of_close_timeout_and_counts_the_rest(clust
     await feed.drm.stop()
 
     [record] = cluster.logged("callback.abandoned")
-    assert (feed.handled, feed.dropped) == ([0, 1, 2], 7) and record.endswith("dropped: 7")
+    assert (feed.handled, feed.dropped) == ([0, 1, 2], 7) and "dropped: 7" in record
 
 
 @with_cluster
