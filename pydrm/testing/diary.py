@@ -2,7 +2,8 @@
 Analysis of the third party's connection log (the "diary"): gaps, overlaps, moves, loads and fencing tokens.
 
 The nodes' own reports are ignored. A resource counts as held from the time the third party saw the connection open
-until it saw it close. All functions are pure: they read no clock and no file.
+until it saw it close. A gap starts earlier, at the close frame, because no message is sent after that. So a slow close
+hides neither an overlap nor a gap. All functions are pure: they read no clock and no file.
 
 All times are seconds on the third party's clock (`time.monotonic()`, which all processes on a host share). A `Stay`
 covers time t if from_s <= t < until_s.
@@ -36,6 +37,7 @@ class DiaryEntry:
     Attributes:
         connection: The connection number. A client that reconnects gets a new one.
         text: The truncated text of a MESSAGE.
+        closing_s: For DISCONNECTED, when the client's close frame arrived; infinite without one.
     """
 
     at_s: float
@@ -45,6 +47,7 @@ class DiaryEntry:
     node: str
     token: int
     text: str = ""
+    closing_s: float = math.inf
 
     def to_line(self) -> str:
         """Return one line of JSON, without the newline."""
@@ -58,6 +61,8 @@ class DiaryEntry:
         }
         if self.text:
             flat["text"] = self.text
+        if self.closing_s < math.inf:
+            flat["closing_s"] = self.closing_s
         return json.dumps(flat)
 
     @classmethod
@@ -68,7 +73,13 @@ class DiaryEntry:
 
 @attrs.frozen
 class Stay:
-    """The lifetime of one connection. *until_s* is infinite while it is open."""
+    """
+    The lifetime of one connection.
+
+    Attributes:
+        until_s: When it ended; infinite while it is open.
+        closing_s: When the client's close frame arrived; infinite while it is open, or if it ended without one.
+    """
 
     connection: int
     resource: str
@@ -76,6 +87,7 @@ class Stay:
     token: int
     from_s: float
     until_s: float = math.inf
+    closing_s: float = math.inf
 
     @property
     def lasts(self) -> bool:
@@ -150,7 +162,7 @@ class Diary:
                 self._stays[event.connection] = self._lasting[event.connection] = stay
             case What.DISCONNECTED:
                 stay = self._lasting.pop(event.connection)
-                self._stays[event.connection] = attrs.evolve(stay, until_s=event.at_s)
+                self._stays[event.connection] = attrs.evolve(stay, until_s=event.at_s, closing_s=event.closing_s)
             case What.MESSAGE:
                 self._messages.append(event)
 
@@ -289,13 +301,14 @@ def _gaps(resource: str, stays: list[Stay], since_s: float, until_s: float) -> I
     """Yield the gaps between *stays*, which are sorted by start time and may overlap."""
     unheld_from_s = since_s
     for stay in stays:
-        if stay.until_s <= unheld_from_s:
+        end_s = min(stay.closing_s, stay.until_s)
+        if end_s <= unheld_from_s:
             continue
         if stay.from_s >= until_s:
             break
         if stay.from_s > unheld_from_s:
             yield Gap(resource, unheld_from_s, stay.from_s)
-        unheld_from_s = stay.until_s
+        unheld_from_s = end_s
     if unheld_from_s < until_s:
         yield Gap(resource, unheld_from_s, math.inf)
 

@@ -34,17 +34,19 @@ class Witness:
         *,
         host: str = "127.0.0.1",
         accept_delay_s: float = 0.0,
+        accepts_per_s: float = math.inf,
         tls: Path | None = None,
         send_every_s: float = 0.0,
     ) -> None:
         """
         The connection log and the server's stderr are written to *directory*. *host* is a local IPv4 address. The
         server delays each handshake by *accept_delay_s*, and uses TLS if *tls* is a PEM file with certificate and key.
-        With *send_every_s*, it sends each client a message at that interval.
+        With *send_every_s*, it sends each client a message at that interval. *accepts_per_s* limits handshakes.
         """
         self._tls = tls
         self._send_every_s = send_every_s
         self._accept_delay_s = accept_delay_s
+        self._accepts_per_s = accepts_per_s
         self._host = host
         self._path = directory / "diary.jsonl"
         self._log_path = directory / "third_party.log"
@@ -69,8 +71,8 @@ class Witness:
 
     def start(self) -> None:
         self._path.touch()
-        options = ["--host", self._host, "--diary", str(self._path), "--accept-delay", str(self._accept_delay_s)]
-        options += ["--send-every", str(self._send_every_s)]
+        options = ["--host", self._host, "--log", str(self._path), "--accept-delay", str(self._accept_delay_s)]
+        options += ["--send-every", str(self._send_every_s), "--handshake-rate", str(self._accepts_per_s)]
         if self._tls is not None:
             options += ["--tls", str(self._tls)]
         with self._log_path.open("wb") as log:

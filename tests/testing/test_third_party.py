@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import ssl
 import struct
 import subprocess
 import sys
@@ -15,9 +16,12 @@ import pytest
 from websockets.asyncio.client import ClientConnection, connect
 from websockets.exceptions import ConnectionClosed, InvalidStatus
 
-from pydrm.testing.diary import Diary, What
+from pydrm.testing.diary import Diary, DiaryEntry, What
 from pydrm.testing.third_party import ThirdParty
+from tests.certificates import Certificates
 from tests.waiting import PATIENCE_S, until
+
+CLOSE_FRAME = b"\x88\x80\x00\x00\x00\x00"  # masked and empty
 
 
 def run(scenario: Callable[[ThirdParty], Awaitable[None]]) -> None:
@@ -74,6 +78,60 @@ def test_accept_delay_postpones_the_handshake() -> None:
     asyncio.run(scenario())
 
 
+def test_handshakes_beyond_the_rate_wait_in_a_queue() -> None:
+    third_party = ThirdParty(accept_delay_s=1, accepts_per_s=4)
+
+    assert [third_party._queue_handshake(now) for now in (0, 0, 0, 0.5, 9, 9)] == [1, 1.25, 1.5, 1.25, 1, 1.25]
+
+
+def test_tls_close_completes_but_counts_as_connected_until_the_client_closes(tmp_path: Path) -> None:
+    certificates, pair = Certificates(tmp_path), tmp_path / "pair.pem"
+    certificates.make("a")
+    files = certificates.files("a")
+    pair.write_bytes(files.cert.read_bytes() + files.key.read_bytes())
+    context = ssl.create_default_context(cafile=files.ca)
+    context.check_hostname = False
+
+    def close_websocket(client: ssl.SSLSocket) -> list[bytes]:
+        client.settimeout(PATIENCE_S)
+        client.sendall(request("r1", "a", 1))
+        client.recv(4096)
+        client.sendall(CLOSE_FRAME)
+        return [client.recv(4096), client.recv(4096)]
+
+    async def scenario() -> None:
+        async with ThirdParty(tls=pair) as third_party:
+            with await asyncio.to_thread(context.wrap_socket, raw_client(third_party)) as client:
+                assert await asyncio.to_thread(close_websocket, client) == [b"\x88\x00", b""]
+                assert third_party.send("r1", "too late") == 0
+                assert whats(third_party.diary, "r1") == [("a", 1, True)]
+            await until(lambda: whats(third_party.diary, "r1") == [("a", 1, False)])
+
+    asyncio.run(scenario())
+
+
+def test_slow_close_hides_neither_a_gap_nor_an_overlap() -> None:
+    lines: list[str] = []
+
+    async def scenario() -> None:
+        async with ThirdParty(listener=lambda entry: lines.append(entry.to_line())) as third_party:
+            reader, writer = await asyncio.open_connection("127.0.0.1", third_party.port)
+            writer.write(request("r1", "a", 1))
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(CLOSE_FRAME)
+            await reader.read()
+            await join(third_party, "r1", "b", 2)
+            writer.close()
+            await until(lambda: len(lines) == 3)
+
+    asyncio.run(scenario())
+
+    log = Diary(map(DiaryEntry.from_line, lines[:3]))
+    old, new = log.stays()
+    assert [(gap.from_s, gap.until_s) for gap in log.gaps(["r1"], old.from_s)] == [(old.closing_s, new.from_s)]
+    assert [(overlap.from_s, overlap.until_s) for overlap in log.overlaps()] == [(new.from_s, old.until_s)]
+
+
 def test_closing_handshake_ends_the_logged_connection() -> None:
     async def scenario(third_party: ThirdParty) -> None:
         client = await join(third_party, "r1")
@@ -103,7 +161,7 @@ def test_closing_client_counts_as_connected_until_its_side_closes() -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", third_party.port)
         writer.write(request("r1", "a", 1))
         await reader.readuntil(b"\r\n\r\n")
-        writer.write(b"\x88\x80\x00\x00\x00\x00")  # a masked, empty closing frame
+        writer.write(CLOSE_FRAME)
 
         response = await reader.read()  # the server's closing frame, and the end of its side
 
