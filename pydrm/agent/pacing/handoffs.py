@@ -21,7 +21,7 @@ from pydrm.core.state.state import State
 
 QUEUED = 6
 # A handoff that takes at least this long mostly waits for the third party.
-SLOW_S = 0.25
+SLOW_S = 0.15
 # A rate of handoffs that two busy cores sustain over TLS. Up to this rate, a slow third party's window grows fast.
 SUSTAINABLE_PER_S = 250
 # Slower than a receiver's limit grows, so that nothing waits in its queue.
@@ -160,7 +160,7 @@ class Window:
     Attributes:
         size: The number of handoffs that may be in flight.
         target_per_s: The number of handoffs that must complete per second.
-        quickest_s: The lowest latency so far.
+        quickest_s: The lowest latency so far, or an estimate until the first handoff completes.
     """
 
     def __init__(self, least: int, most: int) -> None:
@@ -187,7 +187,9 @@ class Window:
     def record(self, began: float, now: float, *, lags: bool = False) -> None:
         """Record the completion of a handoff that started at *began*."""
         took_s = max(now - began, 1e-6)
-        self.quickest_s = min(self.quickest_s, took_s)
+        # The estimate from `expect` omits the close and the commits. If it were kept, they would look like a queue.
+        is_first = self._round_began == float("-inf")
+        self.quickest_s = took_s if is_first else min(self.quickest_s, took_s)
         self._took_s.append(took_s)
         if began < self._round_began:
             return

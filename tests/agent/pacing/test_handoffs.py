@@ -162,6 +162,32 @@ def test_slow_third_party_gets_a_large_window_within_a_few_rounds():
     assert after(window, seconds=2.0, rounds=5) >= 2.0 * SUSTAINABLE_PER_S
 
 
+def test_slow_close_is_not_mistaken_for_a_queue():
+    window = Window(48, 256)
+    window.expect(0.25, receivers=2)
+
+    assert after(window, seconds=0.5, rounds=3) >= 0.5 * SUSTAINABLE_PER_S
+
+
+def test_window_shrinks_if_handoffs_queue_after_the_first():
+    window = Window(48, 256)
+    window.expect(0.5, receivers=2)
+    window.record(-0.6, 0.0)
+
+    assert after(window, seconds=0.6, per_s=100) <= 0.6 * 100 + 2 * QUEUED
+
+
+def test_server_that_takes_200_ms_gets_small_batches():
+    handoffs = Handoffs(48, window_max=256)
+    handoffs.expect(0.2, 0.2, receivers=2)
+
+    for token, name in enumerate(numbered(24)):
+        assert not handoffs.full
+        handoffs.began((name, 0), token, now=100.0)
+
+    assert handoffs.full
+
+
 def test_lagging_event_loop_is_not_mistaken_for_a_slow_third_party():
     window = Window(48, 256)
     for second in range(5):
