@@ -11,21 +11,21 @@ from pathlib import Path
 from typing import Any
 
 
-async def hold(kind: str, about: dict[str, Any]) -> None:
-    node, url, resources, port = about["node"], about["url"], about["resources"], about["port"]
-    ttl_s, ca = about["ttl_s"], about["ca"]
+async def hold(kind: str, settings: dict[str, Any]) -> None:
+    node, url, resources, port = settings["node"], settings["url"], settings["resources"], settings["port"]
+    ttl_s, ca = settings["ttl_s"], settings["ca"]
     if kind.startswith("pydrm"):
         from peers import pydrm_app
 
-        directory = Path(about["directory"])
-        await pydrm_app.run(node, url, resources, about["addresses"], directory, ttl_s, ca=ca, fast=kind != "pydrm")
+        directory = Path(settings["directory"])
+        await pydrm_app.run(node, url, resources, settings["addresses"], directory, ttl_s, ca=ca, fast=kind != "pydrm")
         return
 
     from peers.holder import Holder
     from peers.registry import Registry
     from peers.uncoordinated import Uncoordinated
 
-    registry: Registry = Uncoordinated(about["addresses"])
+    registry: Registry = Uncoordinated(settings["addresses"])
     if kind.startswith("etcd"):
         from peers.etcd_leases import EtcdLeases
 
@@ -33,12 +33,12 @@ async def hold(kind: str, about: dict[str, Any]) -> None:
     elif kind == "Redis":
         from peers.redis_locks import RedisLocks
 
-        registry = RedisLocks(node, about["addresses"], port, ttl_s)
+        registry = RedisLocks(node, settings["addresses"], port, ttl_s)
     elif kind == "PostgreSQL":
         from peers.postgres_locks import PostgresLocks
 
-        registry = PostgresLocks(node, about["addresses"], port, ttl_s)
-    await Holder(node, url, resources, registry, ca=ca, concurrency=about["concurrency"]).run()
+        registry = PostgresLocks(node, settings["addresses"], port, ttl_s)
+    await Holder(node, url, resources, registry, ca=ca, concurrency=settings["concurrency"]).run()
 
 
 if __name__ == "__main__":

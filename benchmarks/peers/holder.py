@@ -21,14 +21,14 @@ from peers.registry import Registry, spawn
 
 __all__ = ["Holder"]
 
-# The options of pydrm.
+# The same values as in pydrm.
 CLOSE_TIMEOUT_S = 0.25
 RECHECK_S = 0.5
 RECONNECT_S = 0.1
 
 
 class Holder:
-    """*url* has {id} and {node} in it. It opens, and closes, at most *concurrency* connections at once."""
+    """*url* is a template with {id} and {node}. *concurrency* limits opens and closes separately."""
 
     def __init__(
         self, node: str, url: str, resources: Sequence[str], registry: Registry, *, ca: str | None, concurrency: int
@@ -44,49 +44,49 @@ class Holder:
         self._opening = asyncio.Semaphore(concurrency)
         self._closing = asyncio.Semaphore(concurrency)
         self._any_closed = asyncio.Event()
-        self._returned = asyncio.Event()
+        self._released = asyncio.Event()
         self._leaving: dict[str, asyncio.Task[None]] = {}
-        self._stops = False
+        self._is_stopping = False
 
     async def run(self) -> None:
         """Hold until SIGTERM, then hand everything over. SIGUSR1: close and open each connection once."""
         loop = asyncio.get_running_loop()
         loop.add_signal_handler(signal.SIGTERM, self._stop)
-        tasks = [spawn(self._return_closed()), spawn(self._end_with_lease())]
+        tasks = [spawn(self._release_closed()), spawn(self._fence_at_expiry())]
         loop.add_signal_handler(signal.SIGUSR1, lambda: tasks.append(spawn(self._reconnect_all())))
         await self._registry.join()
         nodes: frozenset[str] = frozenset()
-        mine: frozenset[str] = frozenset()
-        while not self._stops:
+        owned: frozenset[str] = frozenset()
+        while not self._is_stopping:
             if self._registry.nodes != nodes:
                 nodes = self._registry.nodes
-                mine = frozenset(name for name in self._resources if self._owner(name, nodes) == self._node)
-            await self._share(mine)
+                owned = frozenset(name for name in self._resources if self._owner(name, nodes) == self._node)
+            await self._rebalance(owned)
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._registry.changed.wait(), RECHECK_S)
             self._registry.changed.clear()
-        await self._registry.part()
-        await self._share(frozenset())
+        await self._registry.deregister()
+        await self._rebalance(frozenset())
         while self._leaving:
-            self._returned.clear()
-            await self._returned.wait()
+            self._released.clear()
+            await self._released.wait()
         await self._registry.close()
         for task in tasks:
             task.cancel()
 
     def _stop(self) -> None:
-        self._stops = True
+        self._is_stopping = True
         self._registry.changed.set()
 
     def _owner(self, resource: str, nodes: frozenset[str]) -> str:
         return max(nodes, key=lambda node: blake2b(f"{node} {resource}".encode(), digest_size=8).digest(), default="")
 
-    async def _share(self, mine: frozenset[str]) -> None:
-        """Open the unclaimed resources in *mine*, and release those not in *mine*."""
-        for resource in [resource for resource in self._held if resource not in mine]:
+    async def _rebalance(self, owned: frozenset[str]) -> None:
+        """Open the unclaimed resources in *owned*, and release those not in *owned*."""
+        for resource in [resource for resource in self._held if resource not in owned]:
             if resource not in self._leaving:
-                self._leaving[resource] = spawn(self._leave(resource))
-        missing = [resource for resource in mine if resource not in self._held]
+                self._leaving[resource] = spawn(self._hand_over(resource))
+        missing = [resource for resource in owned if resource not in self._held]
         for resource in await self._registry.claim(missing) if missing else ():
             self._held[resource] = spawn(self._hold(resource))
 
@@ -110,12 +110,12 @@ class Holder:
                 continue
             await asyncio.sleep(RECONNECT_S)
 
-    async def _leave(self, resource: str) -> None:
+    async def _hand_over(self, resource: str) -> None:
         async with self._closing:
             task = self._held.pop(resource, None)
             if task is None:  # the lease has expired
                 del self._leaving[resource]
-                self._returned.set()
+                self._released.set()
                 return
             task.cancel()
             await asyncio.wait([task])
@@ -123,18 +123,18 @@ class Holder:
         self._closed.append(resource)
         self._any_closed.set()
 
-    async def _return_closed(self) -> None:
+    async def _release_closed(self) -> None:
         """Release all resources that were closed while the last request was in flight."""
         while True:
             await self._any_closed.wait()
             self._any_closed.clear()
             closed, self._closed = self._closed, []
-            await self._registry.give_back(closed)
+            await self._registry.release(closed)
             for resource in closed:
                 del self._leaving[resource]
-            self._returned.set()
+            self._released.set()
 
-    async def _end_with_lease(self) -> None:
+    async def _fence_at_expiry(self) -> None:
         """Force-close everything at lease expiry, because another node may open it at any moment."""
         while True:
             left_s = self._registry.valid_until - time.monotonic()

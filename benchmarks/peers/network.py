@@ -22,7 +22,7 @@ RULES = """
 table ip partition {{
     chain output {{
         type filter hook output priority 0
-        tcp dport {spared_port} accept
+        tcp dport {allowed_port} accept
         meta skgid {group} meta mark set 1 ct mark set 1
     }}
     chain input {{
@@ -52,14 +52,14 @@ class Network:
         return FIRST_GROUP + holder
 
     @contextmanager
-    def partition(self, holder: int, spared_port: int, *, resets: bool) -> Iterator[None]:
+    def partition(self, holder: int, allowed_port: int, *, resets: bool) -> Iterator[None]:
         """
-        Cut *holder* off from everything but *spared_port*. It sees only silence.
+        Isolate *holder* from everything but *allowed_port*. Its packets are dropped.
 
         With *resets* the other side has its connections reset, as by a proxy or firewall between the two.
         """
         verdict = "tcp flags & rst == 0 reject with tcp reset" if resets else "drop"
-        rules = RULES.format(spared_port=spared_port, group=self.group(holder), toward_holder=verdict)
+        rules = RULES.format(allowed_port=allowed_port, group=self.group(holder), toward_holder=verdict)
         subprocess.run(["nft", "-f", "-"], input=rules, text=True, check=True)
         try:
             yield

@@ -17,12 +17,12 @@ from typing import Any
 
 from psycopg import AsyncConnection
 
-from peers.registry import MARGIN, RENEWALS_PER_TTL, groups, spawn
+from peers.registry import MARGIN, RENEWALS_PER_TTL, batched, spawn
 
 __all__ = ["PostgresLocks"]
 
 # The payload of a NOTIFY is limited to 8,000 bytes.
-LOCKS = 500
+BATCH_SIZE = 500
 # An ending session releases its locks in no particular order, so the first attempt may be too early.
 RETRIES_S = (0.01, 0.05, 0.5)
 
@@ -44,13 +44,15 @@ class PostgresLocks:
         self._tasks: list[asyncio.Task[None]] = []
 
     async def join(self) -> None:
-        self._session, news, *waiters = await asyncio.gather(*(self._connect() for _ in range(2 + len(self._joined))))
-        await news.execute("LISTEN peers")
+        self._session, subscriber, *waiters = await asyncio.gather(
+            *(self._connect() for _ in range(2 + len(self._joined)))
+        )
+        await subscriber.execute("LISTEN peers")
         await self._session.execute(f"SELECT pg_advisory_lock({NODE})", [self._node])
         await self._session.execute("NOTIFY peers")
         await self._heartbeat()
         self.nodes = frozenset([self._node, *[name for name in self._joined if await _is_up(self._session, name)]])
-        self._tasks = [spawn(self._keep_alive()), spawn(self._listen(news))]
+        self._tasks = [spawn(self._keep_alive()), spawn(self._listen(subscriber))]
         self._tasks += [spawn(self._watch(name, waiter)) for name, waiter in zip(self._joined, waiters, strict=True)]
 
     async def rejoin(self) -> None:
@@ -61,21 +63,21 @@ class PostgresLocks:
     async def claim(self, resources: Collection[str]) -> list[str]:
         claimed: list[str] = []
         nodes = self.nodes
-        for group in groups([resource for resource in resources if resource not in self._tried], LOCKS):
-            # Otherwise the first node to start takes all resources, and has to give two thirds back.
+        for batch in batched([resource for resource in resources if resource not in self._tried], BATCH_SIZE):
+            # Otherwise the first node to start takes all resources, and has to release two thirds.
             if self.nodes != nodes:
                 break
-            self._tried.update(group)
+            self._tried.update(batch)
             query = f"SELECT id FROM unnest(%s::text[]) AS id WHERE pg_try_advisory_lock({RESOURCE})"
-            claimed += [name for (name,) in await (await self._session.execute(query, [group])).fetchall()]
+            claimed += [name for (name,) in await (await self._session.execute(query, [batch])).fetchall()]
         return claimed
 
-    async def give_back(self, resources: Collection[str]) -> None:
-        for group in groups(list(resources), LOCKS):
+    async def release(self, resources: Collection[str]) -> None:
+        for batch in batched(list(resources), BATCH_SIZE):
             query = f"SELECT count(pg_advisory_unlock({RESOURCE})), pg_notify('peers', %s) FROM unnest(%s::text[]) id"
-            await self._session.execute(query, [" ".join(group), group])
+            await self._session.execute(query, [" ".join(batch), batch])
 
-    async def part(self) -> None:
+    async def deregister(self) -> None:
         await self._session.execute(f"SELECT pg_advisory_unlock({NODE})", [self._node])
 
     async def close(self) -> None:
@@ -103,12 +105,12 @@ class PostgresLocks:
             await self._heartbeat()
 
     async def _heartbeat(self) -> None:
-        began_s = time.monotonic()
+        started_s = time.monotonic()
         await self._session.execute("SELECT 1")
-        self.valid_until = began_s + self._ttl_s * (1 - MARGIN)
+        self.valid_until = started_s + self._ttl_s * (1 - MARGIN)
 
-    async def _listen(self, news: AsyncConnection[Any]) -> None:
-        async for notice in news.notifies():
+    async def _listen(self, subscriber: AsyncConnection[Any]) -> None:
+        async for notice in subscriber.notifies():
             if notice.payload:
                 self._tried.difference_update(notice.payload.split())
                 self.changed.set()

@@ -15,7 +15,7 @@ from typing import Any
 
 import pydrm
 
-__all__ = ["Process", "compile_ahead", "machine_s"]
+__all__ = ["Process", "precompile", "system_cpu_s"]
 
 _TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
@@ -30,20 +30,20 @@ class Process:
             else:
                 self._popen = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=file, stderr=file, **options)
                 self._pid = self._popen.pid
-        self._ended_with_s: float | None = None
+        self._final_cpu_s: float | None = None
         self.log = log
 
     @property
     def running(self) -> bool:
-        self._check(os.WNOHANG)
-        return self._ended_with_s is None
+        self._reap(os.WNOHANG)
+        return self._final_cpu_s is None
 
     @property
     def cpu_s(self) -> float:
         """Return the CPU time of all its threads and children so far."""
-        self._check(os.WNOHANG)
-        if self._ended_with_s is not None:
-            return self._ended_with_s
+        self._reap(os.WNOHANG)
+        if self._final_cpu_s is not None:
+            return self._final_cpu_s
         pid = self._pid
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
         used_s = _cpu_s(pid) + (int(fields[13]) + int(fields[14])) / _TICKS_PER_S
@@ -67,17 +67,17 @@ class Process:
         if self.running:
             os.kill(self._pid, number)
 
-    def end(self, number: signal.Signals = signal.SIGKILL) -> None:
-        """Send *number* if it still runs, and return when it has ended."""
+    def terminate(self, number: signal.Signals = signal.SIGKILL) -> None:
+        """Send the signal *number* if the process is running, and wait for it to exit."""
         if self.running:
             self.send(number)
-            self._check(0)
+            self._reap(0)
 
-    def _check(self, options: int) -> None:
-        if self._ended_with_s is None:
+    def _reap(self, options: int) -> None:
+        if self._final_cpu_s is None:
             pid, status, usage = os.wait4(self._pid, options)
             if pid:
-                self._ended_with_s = usage.ru_utime + usage.ru_stime
+                self._final_cpu_s = usage.ru_utime + usage.ru_stime
                 if self._popen is not None:
                     self._popen.returncode = os.waitstatus_to_exitcode(status)
 
@@ -95,16 +95,16 @@ def _fork(main: Callable[[], object], log: int) -> int:
 
 
 def _cpu_s(pid: int) -> float:
-    """Read the clock that clock_getcpuclockid(3) names. The ticks in /proc are too coarse for a process at rest."""
+    """Read the clock of clock_getcpuclockid(3). The ticks in /proc are too coarse for an idle process."""
     return time.clock_gettime(~pid << 3 | 2)
 
 
-def machine_s() -> float:
+def system_cpu_s() -> float:
     """Return the CPU time used by all processes on this machine."""
     user, nice, system, _, _, *interrupts = map(int, Path("/proc/stat").read_text().split("\n")[0].split()[1:9])
     return (user + nice + system + sum(interrupts)) / _TICKS_PER_S
 
 
-def compile_ahead() -> None:
-    """Compile pydrm, as an installation does. In a checkout each node might have to, and that takes long."""
+def precompile() -> None:
+    """Compile pydrm to bytecode, as pip does, so that startup times don't include compilation."""
     compileall.compile_dir(Path(pydrm.__file__).parent, quiet=2)

@@ -1,4 +1,4 @@
-"""A node of pydrm that holds the resources, as an app would write it."""
+"""A pydrm node that holds the resources, as an app would write it."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ async def run(
     """The first node adds *resources*, once. On SIGUSR1 a node writes the leader's name to the file "leader"."""
     logging.getLogger("pydrm.agent.leading").setLevel(logging.INFO)
     logging.getLogger("pydrm").addHandler(_LostLeases(node, directory / "lost-leases"))
-    adds = node == min(addresses) and not (directory / node).exists()
+    should_add = node == min(addresses) and not (directory / node).exists()
     drm = ResourceManager(
         cluster="peers",
         node=node,
@@ -39,13 +39,13 @@ async def run(
         fast_takeover=fast,
     )
 
-    def name_leader() -> None:
+    def write_leader() -> None:
         (directory / "leader.new").write_text(drm.status()["leader"] or "")
         (directory / "leader.new").replace(directory / "leader")
 
-    asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, name_leader)
+    asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, write_leader)
     async with drm:
-        if adds:
+        if should_add:
             fields = {"url": url, "ping_interval": "off"} | ({"tls_ca": ca} if ca else {})
             definitions = [Resource(name, kind="websocket", **fields) for name in resources]
             await drm.add(definitions, timeout=60)

@@ -14,37 +14,37 @@ from collections.abc import Collection
 from redis.asyncio import Redis
 from redis.exceptions import RedisError
 
-from peers.registry import MARGIN, RENEWALS_PER_TTL, groups, spawn
+from peers.registry import MARGIN, RENEWALS_PER_TTL, batched, spawn
 
 __all__ = ["RedisLocks"]
 
 CHANNEL = "peers"
 # Redis does nothing else while a script runs.
-LOCKS = 500
+BATCH_SIZE = 500
 CHECK_INTERVAL_S = 0.1
 
 CLAIM = """
 local claimed = {}
-for place = 3, #ARGV do
-    if redis.call("SET", "held:" .. ARGV[place], ARGV[1], "NX", "PX", ARGV[2]) then
-        claimed[#claimed + 1] = ARGV[place]
+for i = 3, #ARGV do
+    if redis.call("SET", "held:" .. ARGV[i], ARGV[1], "NX", "PX", ARGV[2]) then
+        claimed[#claimed + 1] = ARGV[i]
     end
 end
 return claimed
 """
-PROLONG = """
+EXTEND = """
 local kept = 0
-for place = 3, #ARGV do
-    local key = "held:" .. ARGV[place]
+for i = 3, #ARGV do
+    local key = "held:" .. ARGV[i]
     if redis.call("GET", key) == ARGV[1] then
         kept = kept + redis.call("PEXPIRE", key, ARGV[2])
     end
 end
 return kept
 """
-GIVE_BACK = """
-for place = 2, #ARGV do
-    local key = "held:" .. ARGV[place]
+RELEASE = """
+for i = 2, #ARGV do
+    local key = "held:" .. ARGV[i]
     if redis.call("GET", key) == ARGV[1] then
         redis.call("DEL", key)
     end
@@ -64,47 +64,47 @@ class RedisLocks:
         self._ttl_ms = round(ttl_s * 1000)
         self._client = Redis(port=port, decode_responses=True)
         self._claim = self._client.register_script(CLAIM)
-        self._prolong = self._client.register_script(PROLONG)
-        self._give_back = self._client.register_script(GIVE_BACK)
-        self._mine: dict[str, None] = {}
-        self._others: set[str] = set()  # held by another node at the last attempt
-        self._parts = False
+        self._extend = self._client.register_script(EXTEND)
+        self._release = self._client.register_script(RELEASE)
+        self._owned: dict[str, None] = {}
+        self._held_elsewhere: set[str] = set()  # held by another node at the last attempt
+        self._is_deregistered = False
         self._tasks: list[asyncio.Task[None]] = []
 
     async def join(self) -> None:
-        news = self._client.pubsub()
-        await news.subscribe(CHANNEL)
+        subscriber = self._client.pubsub()
+        await subscriber.subscribe(CHANNEL)
         await self._renew()
         await self._client.publish(CHANNEL, "")
         await self._check()
-        self._tasks = [spawn(task) for task in (self._keep(), self._watch(), self._listen(news))]
+        self._tasks = [spawn(task) for task in (self._keep_alive(), self._watch(), self._listen(subscriber))]
 
     async def rejoin(self) -> None:
         while True:
             with contextlib.suppress(RedisError, OSError):
-                await self.give_back(list(self._mine))
+                await self.release(list(self._owned))
                 await self._renew()
                 return
             await asyncio.sleep(CHECK_INTERVAL_S)
 
     async def claim(self, resources: Collection[str]) -> list[str]:
         claimed: list[str] = []
-        for group in groups([resource for resource in resources if resource not in self._others], LOCKS):
-            mine = await self._claim(args=[self._node, self._ttl_ms, *group])
-            self._mine.update(dict.fromkeys(mine))
-            self._others.update(set(group) - set(mine))
-            claimed += mine
+        for batch in batched([resource for resource in resources if resource not in self._held_elsewhere], BATCH_SIZE):
+            owned = await self._claim(args=[self._node, self._ttl_ms, *batch])
+            self._owned.update(dict.fromkeys(owned))
+            self._held_elsewhere.update(set(batch) - set(owned))
+            claimed += owned
         return claimed
 
-    async def give_back(self, resources: Collection[str]) -> None:
-        for group in groups(list(resources), LOCKS):
-            for resource in group:
-                self._mine.pop(resource, None)
-            await self._give_back(args=[self._node, *group])
-            await self._client.publish(CHANNEL, " ".join(group))
+    async def release(self, resources: Collection[str]) -> None:
+        for batch in batched(list(resources), BATCH_SIZE):
+            for resource in batch:
+                self._owned.pop(resource, None)
+            await self._release(args=[self._node, *batch])
+            await self._client.publish(CHANNEL, " ".join(batch))
 
-    async def part(self) -> None:
-        self._parts = True
+    async def deregister(self) -> None:
+        self._is_deregistered = True
         await self._client.delete(f"node:{self._node}")
         await self._client.publish(CHANNEL, "")
 
@@ -113,23 +113,23 @@ class RedisLocks:
             task.cancel()
         await self._client.aclose()
 
-    async def _keep(self) -> None:
+    async def _keep_alive(self) -> None:
         while True:
             await asyncio.sleep(self._ttl_s / RENEWALS_PER_TTL)
             with contextlib.suppress(RedisError, OSError):
                 await self._renew()
 
     async def _renew(self) -> None:
-        began_s = time.monotonic()
+        started_s = time.monotonic()
         kept = True
-        for group in groups(list(self._mine), LOCKS):
-            still = [resource for resource in group if resource in self._mine]
-            kept &= await self._prolong(args=[self._node, self._ttl_ms, *still]) == len(still)
-        if not self._parts:
+        for batch in batched(list(self._owned), BATCH_SIZE):
+            still = [resource for resource in batch if resource in self._owned]
+            kept &= await self._extend(args=[self._node, self._ttl_ms, *still]) == len(still)
+        if not self._is_deregistered:
             await self._client.set(f"node:{self._node}", "", px=self._ttl_ms)
         # A lock that was not renewed has expired. The others are released when the lease ends.
         if kept:
-            self.valid_until = began_s + self._ttl_s * (1 - MARGIN)
+            self.valid_until = started_s + self._ttl_s * (1 - MARGIN)
 
     async def _watch(self) -> None:
         while True:
@@ -138,8 +138,8 @@ class RedisLocks:
                 await self._check()
 
     async def _check(self) -> None:
-        there = await self._client.mget([f"node:{name}" for name in self._names])
-        nodes = frozenset(name for name, value in zip(self._names, there, strict=True) if value is not None)
+        values = await self._client.mget([f"node:{name}" for name in self._names])
+        nodes = frozenset(name for name, value in zip(self._names, values, strict=True) if value is not None)
         if nodes != self.nodes:
             # The locks of a dead node expire about now; later if it died in the middle of a renewal.
             for delay_s in (self._ttl_s / RENEWALS_PER_TTL, self._ttl_s) if self.nodes - nodes else ():
@@ -148,11 +148,11 @@ class RedisLocks:
             self._retry()
 
     def _retry(self) -> None:
-        self._others.clear()
+        self._held_elsewhere.clear()
         self.changed.set()
 
-    async def _listen(self, news: object) -> None:
-        async for message in news.listen():  # type: ignore[attr-defined]
+    async def _listen(self, subscriber: object) -> None:
+        async for message in subscriber.listen():  # type: ignore[attr-defined]
             if message["type"] == "message":
-                self._others.difference_update(message["data"].split())
+                self._held_elsewhere.difference_update(message["data"].split())
                 await self._check() if not message["data"] else self.changed.set()

@@ -8,7 +8,7 @@ import traceback
 from collections.abc import Collection, Coroutine, Iterator, Sequence
 from typing import Any, Protocol
 
-__all__ = ["MARGIN", "RENEWALS_PER_TTL", "Registry", "groups", "spawn"]
+__all__ = ["MARGIN", "RENEWALS_PER_TTL", "Registry", "batched", "spawn"]
 
 # A lease or lock expires on its node this fraction of its TTL earlier than on the server.
 MARGIN = 0.15
@@ -33,34 +33,34 @@ class Registry(Protocol):
         """Add this node to `nodes`."""
 
     async def rejoin(self) -> None:
-        """Start over after `valid_until`: nothing is open any more, and nothing is claimed."""
+        """Join again after the lease has expired and all connections are closed. Drops all claims."""
 
     async def claim(self, resources: Collection[str]) -> list[str]:
-        """Claim those of *resources* that nobody holds; return them."""
+        """Claim the unheld ones among *resources*, and return them."""
 
-    async def give_back(self, resources: Collection[str]) -> None:
+    async def release(self, resources: Collection[str]) -> None:
         """Release *resources*, which are closed, so that others can claim them."""
 
-    async def part(self) -> None:
+    async def deregister(self) -> None:
         """Remove this node from `nodes`, keeping its claims."""
 
     async def close(self) -> None:
-        """End the lease and the connection with the server."""
+        """Revoke the lease and disconnect."""
 
 
-def groups(resources: Sequence[str], most: int) -> Iterator[Sequence[str]]:
-    """Cut *resources* into parts for one request each."""
-    return (resources[first : first + most] for first in range(0, len(resources), most))
+def batched(resources: Sequence[str], size: int) -> Iterator[Sequence[str]]:
+    """Split *resources* into batches of at most *size*."""
+    return (resources[first : first + size] for first in range(0, len(resources), size))
 
 
 def spawn(work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
     """Run *work* in a task. An error exits the process, because a half-working holder would distort the results."""
     task = asyncio.create_task(work)
-    task.add_done_callback(_end_with_error)
+    task.add_done_callback(_exit_on_error)
     return task
 
 
-def _end_with_error(task: asyncio.Task[None]) -> None:
+def _exit_on_error(task: asyncio.Task[None]) -> None:
     if not task.cancelled() and (error := task.exception()) is not None:
         traceback.print_exception(error)
         os._exit(1)

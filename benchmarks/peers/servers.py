@@ -12,7 +12,7 @@ from pydrm.testing.ports import Ports
 
 __all__ = ["ETCD_CLUSTER", "POSTGRES", "commands", "find_postgres", "user"]
 
-# Three members tolerate the failure of a machine, as three nodes of pydrm do.
+# Three members tolerate the failure of a machine, as three pydrm nodes do.
 ETCD_CLUSTER = "etcd-cluster"
 POSTGRES = "PostgreSQL"
 

@@ -24,10 +24,10 @@ class Uncoordinated:
     async def claim(self, resources: Collection[str]) -> list[str]:
         return list(resources)
 
-    async def give_back(self, resources: Collection[str]) -> None:
+    async def release(self, resources: Collection[str]) -> None:
         pass
 
-    async def part(self) -> None:
+    async def deregister(self) -> None:
         pass
 
     async def close(self) -> None:
