@@ -25,7 +25,7 @@ _RENAMED = {
     "placing": "placement",
     "reliability": "limits",
     "third-parties": "secrets",
-    "tutorial": "start",
+    "tutorial": "sync-from-your-database",
 }
 
 

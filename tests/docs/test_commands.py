@@ -59,7 +59,7 @@ def rejection(command: str) -> str:
     return said.getvalue()
 
 
-def test_quick_start_shows_a_takeover(tmp_path: Path) -> None:
+def test_web_service_tutorial_shows_a_takeover(tmp_path: Path) -> None:
     with Terminal("docs/start.md", tmp_path) as terminal:
         terminal.follow()
         wait_for_holders(terminal, {"a", "b", "c"})
