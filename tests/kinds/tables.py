@@ -39,6 +39,13 @@ _FIELD = re.compile(r"^(\w+(?:, \w+)*): (.*)")
 _DEFAULT = re.compile(r"(?:^| )Default: (.+)\.$")
 # Code, or a value that isn't marked as code yet.
 _VALUE = re.compile(r'`[^`]*`|("[^"]*"|^(?:[0-9.]+|True|False)$)')
+# Fields that several kinds share, by the section that describes them.
+_SHARED = {
+    "[TLS](secrets.md#tls-and-client-certificates)": ("tls_ca", "tls_cert", "tls_key"),
+    "[Proxies](secrets.md#proxies)": ("proxy",),
+    "[Redirects](secrets.md#redirects)": ("follow_redirects",),
+    "[URLs from customers](secrets.md#urls-from-customers)": ("address_guard",),
+}
 
 
 def field_table(described: type) -> str:
@@ -54,6 +61,7 @@ def field_table(described: type) -> str:
         default = _DEFAULT.search(text)
         shown = default[1] if default else "required" if required.issuperset(names) else otherwise
         text = _DEFAULT.sub("", text).replace("|", "\\|")
+        text = next((f"See {link}." for link, shared in _SHARED.items() if names[0] in shared), text)
         rows.append(f"| {', '.join(f'`{name}`' for name in names)} | {_as_code(shown)} | {_as_code(text)} |")
     return "\n".join(rows) + "\n"
 
