@@ -78,6 +78,7 @@ class Config:
             waiting for its lease. Linux only. A node with a custom kind takes part only with "always".
         tune_interpreter: Whether to shorten the interpreter's switch interval, and make a busy event loop yield the GIL
             to the node's threads. Without that, a busy app delays lease renewals and the closing of connections.
+            It also allows raising the soft limit on open files.
         on_unfenced: What to do if a handler keeps running after the lease has expired and cannot be force-closed.
             "exit" exits the process with code 70. "token" lets the handler continue; the third party must then reject
             stale fencing tokens, or the resource is held twice.

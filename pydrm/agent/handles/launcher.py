@@ -10,7 +10,7 @@ import attrs
 
 from pydrm.agent.budgets.limiter import Gate, Limiter, has_own_credentials
 from pydrm.agent.checkpoints.checkpoints import Checkpoints
-from pydrm.agent.handles.early_attempts import has_schedule
+from pydrm.agent.handles.early_attempts import has_schedule, is_connectionless
 from pydrm.agent.handles.handle import Handle
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.hooks import HoldHooks
@@ -23,6 +23,7 @@ from pydrm.agent.handles.services import EventStoreAccess
 from pydrm.agent.handles.table import HandleTable
 from pydrm.agent.lease.early_close import EarlyClose
 from pydrm.agent.local_node import LocalNode
+from pydrm.agent.pacing.file_queue import FileQueue
 from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.records.assignments import Assignment
@@ -41,12 +42,14 @@ class Handlers:
         event_store: Gives holds their access to events.
         secret_policy: The variables and files that definitions may refer to.
         hooks: The application's hooks for the start and the end of each hold.
+        files: Limits the file descriptors that handlers use; None on a simulated machine.
     """
 
     kinds: Kinds
     event_store: EventStoreAccess
     secret_policy: SecretPolicy
     hooks: HoldHooks = attrs.Factory(HoldHooks)
+    files: FileQueue | None = None
 
 
 @attrs.frozen
@@ -114,6 +117,7 @@ class Launcher:
             on_gone=self._listeners.on_gone,
             cluster_ms=self._cluster_ms,
             gate=gate,
+            files=None if is_connectionless(resource.kind) else self._handlers.files,
             early_close=self._early_close,
             leftovers=self._leftovers,
             drain_timeout_s=self._node.settings.drain_timeout_s,

@@ -17,6 +17,7 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.agent.lease.unsent import OwnSocket
 from pydrm.handlers.fields.address_guard import AddressGuard
 from pydrm.system.dns import Address, numeric_host, resolve
+from pydrm.system.file_limit import file_limit
 
 # Returns the addresses of a host for a port, as `resolve` does.
 LookUp = Callable[[str, int], Awaitable[list[Address]]]
@@ -43,7 +44,7 @@ async def dial(
     """
     connect = partial(_dial, host, port, timeout_s, look_up or resolve)
     hold._state.probe = partial(_probe, connect)
-    sock = await connect(partial(hold.guard, shared=shared))
+    sock = await connect(partial(_adopt, hold, shared))
     hold._state.probe = None
     return sock
 
@@ -59,6 +60,11 @@ def guarded_look_up(guard: AddressGuard | None) -> LookUp | None:
         return addresses
 
     return look_up
+
+
+def _adopt(hold: Hold, shared: bool, sock: socket.socket) -> None:
+    file_limit.started(hold.token)
+    hold.guard(sock, shared=shared)
 
 
 async def _probe(connect: Callable[[_Guard], Awaitable[socket.socket]]) -> None:
@@ -129,6 +135,7 @@ async def _connect(guard: _Guard, to: Address) -> socket.socket:
     family, address = to
     sock = OwnSocket(family, socket.SOCK_STREAM)
     try:
+        file_limit.check(sock.fileno())
         sock.setblocking(False)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         guard(sock)
