@@ -92,8 +92,19 @@ class Server:
 
         return self._wait(look)
 
-    def stop(self) -> int:
+    @contextlib.contextmanager
+    def busy(self, worker: int) -> Iterator[None]:
+        """Keep the lifespan of *worker* from ending."""
+        marker = self._sockets / f"{worker}.busy"
+        marker.touch()
+        yield
+        marker.unlink()
+
+    def terminate(self) -> None:
         self._process.send_signal(signal.SIGTERM)
+
+    def stop(self) -> int:
+        self.terminate()
         return self.wait()
 
     def wait(self) -> int:
@@ -173,6 +184,30 @@ def test_all_web_workers_serve_calls_and_another_takes_over_the_node(
         assert told == list(range(1, len(told) + 1))
         assert server.stop() == 0
         assert witness.diary().held() == {}
+        assert witness.diary().overlaps() == []
+
+
+@pytest.mark.parametrize("name", SERVERS)
+def test_workers_can_publish_after_sigterm(tmp_path: Path, name: str) -> None:
+    with Witness(tmp_path) as witness, serving(tmp_path, SERVERS[name], with_data_dir=True) as server:
+        workers = server.workers()
+        server.ask(workers[0], "add", {"id": KEPT[0], "kind": "websocket", "url": witness.url})
+        wait_held(witness, {KEPT[0]})
+        signalled_s, first = time.monotonic(), server.node()
+
+        with server.busy(first):
+            os.kill(first, signal.SIGTERM)
+            assert witness.wait_back(KEPT[:1], signalled_s, timeout_s=PATIENCE_S) < math.inf
+            assert "event_id" in server.ask(first, "publish", "orders.created", {"id": 7})
+            other = min({*workers} - {first, server.node()})
+
+            with server.busy(other):
+                server.terminate()
+                wait_held(witness, set())
+                time.sleep(0.5)
+                assert "event_id" in server.ask(other, "publish", "orders.created", {"id": 8})
+
+        assert server.wait() == 0
         assert witness.diary().overlaps() == []
 
 

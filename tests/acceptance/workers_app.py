@@ -65,6 +65,9 @@ async def lifespan(app: Starlette) -> AsyncIterator[None]:
     async with drm.lifespan(app), await asyncio.start_unix_server(answer, path):
         watching = asyncio.create_task(watch())
         yield
+        # Like a request that outlasts the signal.
+        while path.with_suffix(".busy").exists():
+            await asyncio.sleep(0.02)
         watching.cancel()
 
 

@@ -14,6 +14,7 @@ from functools import partial
 from itertools import chain, zip_longest
 
 from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.run import CURRENT_HOLD
 from pydrm.agent.lease.unsent import OwnSocket
 from pydrm.handlers.fields.address_guard import AddressGuard
 from pydrm.system.dns import Address, numeric_host, resolve
@@ -44,7 +45,7 @@ async def dial(
     """
     connect = partial(_dial, host, port, timeout_s, look_up or resolve)
     hold._state.probe = partial(_probe, connect)
-    sock = await connect(partial(_adopt, hold, shared))
+    sock = await connect(partial(hold.guard, shared=shared))
     hold._state.probe = None
     return sock
 
@@ -60,11 +61,6 @@ def guarded_look_up(guard: AddressGuard | None) -> LookUp | None:
         return addresses
 
     return look_up
-
-
-def _adopt(hold: Hold, shared: bool, sock: socket.socket) -> None:
-    file_limit.started(hold.token)
-    hold.guard(sock, shared=shared)
 
 
 async def _probe(connect: Callable[[_Guard], Awaitable[socket.socket]]) -> None:
@@ -135,6 +131,8 @@ async def _connect(guard: _Guard, to: Address) -> socket.socket:
     family, address = to
     sock = OwnSocket(family, socket.SOCK_STREAM)
     try:
+        if (hold := CURRENT_HOLD.get()) is not None:
+            file_limit.started(hold.token)
         file_limit.check(sock.fileno())
         sock.setblocking(False)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
