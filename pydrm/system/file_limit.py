@@ -21,6 +21,9 @@ from pydrm.system.log import event, get_logger
 
 _log = get_logger(__name__)
 
+# Identifies the problem in the details of resources and nodes, which are replicated as text.
+NEAR_LIMIT = "the process is near its limit of"
+
 _GROWTH = 4
 _RESERVE_MAX = 512
 _SCAN_BATCH = 1024
@@ -77,6 +80,17 @@ class FileLimit:
             return None
         return min(max(math.ceil((free - reserve - expected) / _FILES_PER_START), 0), most)
 
+    def has_room_for(self, files: int) -> bool:
+        """Return whether so many more *files* would leave the reserve, after raising the limit if necessary."""
+        while files > 0:
+            limit = _limits()[0]
+            needed = files + _reserve(limit)
+            if _count_free(limit, enough=needed) >= needed:
+                break
+            if not self._raise():
+                return False
+        return True
+
     def starting(self, token: int) -> None:
         """Expect the handler with this fencing token to open files, until `started`."""
         self._starting[token] = time.monotonic()
@@ -109,7 +123,7 @@ class FileLimit:
 
     def _describe(self, limit: int) -> str:
         setting = ", or set tune_interpreter = true" if not self.raisers and limit < _limits()[1] else ""
-        return f"the process is near its limit of {limit} open files: raise it (ulimit -n, LimitNOFILE){setting}"
+        return f"{NEAR_LIMIT} {limit} open files: raise it (ulimit -n, LimitNOFILE){setting}"
 
 
 file_limit = FileLimit()

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from pydrm import Hold, Resource, ResourceManager
-from pydrm.system.file_limit import FileLimit
+from pydrm.system.file_limit import FileLimit, file_limit
 from tests.virtual_time import VirtualHost, VirtualTime
 
 LIMIT, RESERVE = 256, 32
@@ -74,6 +74,7 @@ async def resources_wait_at_the_hard_limit(clock: VirtualTime) -> None:
 
         problem = "the process is near its limit of 256 open files: raise it (ulimit -n, LimitNOFILE)"
         assert (free_files(), drm.status()["problem"]) == (RESERVE, problem)
+        assert file_limit.has_room_for(0) and not file_limit.has_room_for(1)
         waiting = {(row["state"], row["origin"], row["detail"]) for row in drm.resources() if row["state"] != "open"}
         assert waiting == {("retrying", "app", problem)}, waiting
 
@@ -85,6 +86,7 @@ async def resources_wait_at_the_hard_limit(clock: VirtualTime) -> None:
         await drm.remove(*(f"r{number}" for number in range(150)))
         await asyncio.sleep(60)
         assert (states(drm), drm.status()["problem"]) == ({"open": 150}, "")
+        assert file_limit.has_room_for(free_files() - RESERVE)
         assert not any(row["failing_since"] for row in drm.resources())
 
 

@@ -16,12 +16,16 @@ cannot fill this node's share, so that rebalancing would keep moving its resourc
 
 An impaired node recovers through a trial, in which it takes over one resource successfully. Because a trial interrupts
 the resource, none is started at a third party whose probe fails, and the interval between trials doubles.
+
+A node at its open file limit needs no trial. It is impaired only while its share of the load would not fit: otherwise
+rebalancing is the remedy, and an impaired node is excluded from that.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Callable, Iterable
 from itertools import islice
 
@@ -34,13 +38,15 @@ from pydrm.agent.handles.handle_status import NEXT_ATTEMPT_SHOWN_S, STABLE_S
 from pydrm.agent.handles.hold import Probe
 from pydrm.core.command_table import supports
 from pydrm.core.commands.nodes import Assess
-from pydrm.core.decide.placement.candidates import Candidates
+from pydrm.core.decide.placement.candidates import Candidates, accepts
 from pydrm.core.state.records.assignments import Condition, Holder, Phase
+from pydrm.core.state.records.capabilities import CAPACITY_ONE
 from pydrm.core.state.records.definitions import Definition
 from pydrm.core.state.records.rebalancing import Impairment
 from pydrm.core.state.responses import Done
 from pydrm.errors import DrmError
 from pydrm.system.clock import Clock
+from pydrm.system.file_limit import NEAR_LIMIT, file_limit
 from pydrm.system.log import event, get_logger
 
 logger = get_logger("pydrm.agent.reports.self_check")
@@ -270,6 +276,9 @@ class SelfCheck:
         """Report this node as impaired if there is enough evidence, or as healthy if no more is expected."""
         self._cases = {name: case for name, case in self._cases.items() if now - case.at < EVIDENCE_S}
         evidence = self._filter_evidence(now)
+        if any(NEAR_LIMIT in case.reason for case in evidence) and self._has_files_for_share():
+            self._drop(case for case in evidence if NEAR_LIMIT in case.reason)
+            evidence = self._filter_evidence(now)
         if self._is_enough(evidence):
             reached = await self._reached(evidence)
             self._drop(case for case in list(self._cases.values()) if case.third_party in reached)
@@ -281,9 +290,10 @@ class SelfCheck:
                 self._assess_by, self._waits_since = None, self._clock.now()
                 logger.warning(
                     "this node cannot open resources that work on other nodes, such as %s (%s); it gets no new ones "
-                    "until it has recovered: check its outbound network, proxy and credentials",
+                    "until it has recovered%s",
                     newest.resource,
                     newest.reason,
+                    "" if NEAR_LIMIT in newest.reason else ": check its outbound network, proxy and credentials",
                     extra=event("node.impaired", node=self._node),
                 )
         elif self._node in self._cluster.state.impairments:
@@ -314,6 +324,15 @@ class SelfCheck:
         held = self._cluster.state.held_count(self._node, self._incarnation())
         return len(evidence) >= max(FAILURES_MIN, min(FAILURES_FRACTION * held, _CASES_MAX / 2))
 
+    def _has_files_for_share(self) -> bool:
+        """Return whether this node could open the resources that rebalancing would move here, at one file each."""
+        state = self._cluster.state
+        names = {self._node} | {name for name, node in dict(state.nodes).items() if accepts(node)}
+        capacities = {name: one.capacity if (one := state.capabilities.get(name)) else CAPACITY_ONE for name in names}
+        loads = {name: state.index.load.get(name, 0) for name in names}
+        missing = capacities[self._node] / sum(capacities.values()) - loads[self._node] / (sum(loads.values()) or 1)
+        return file_limit.has_room_for(math.floor(missing * len(state.assignments)))
+
     def _drop(self, cases: Iterable[_Case]) -> None:
         for case in cases:
             self._cases.pop(case.resource, None)
@@ -332,7 +351,10 @@ class SelfCheck:
         """End the impairment if the trial or another third party works here, or start a trial if one is due."""
         handle = next((one for one in islice(self._handles(), _SAMPLE) if one.key[0] == self.trial), None)
         passed = handle is not None and handle.stable and (self._trial_is_probed or handle.healthy_since is not None)
-        if passed or self._is_refuted(impairment):
+        lacked_files = NEAR_LIMIT in impairment.reason
+        if lacked_files and not self._has_files_for_share():
+            return
+        if lacked_files or passed or self._is_refuted(impairment):
             if await self._propose(Assess(self._node, self._incarnation())):
                 logger.info("this node can open resources again", extra=event("node.recovered", node=self._node))
                 self._cases.clear()
