@@ -31,9 +31,11 @@ from pydrm.core.commands.event_store import (
     Claim,
     ClaimDeliveries,
     DiscardDeliveries,
+    DiscardWaiting,
     ForgetPublished,
     Publish,
     Publisher,
+    PublishTo,
     ReplayDeliveries,
     SettleDeliveries,
     Settlement,
@@ -215,6 +217,8 @@ class RandomLog:
                 (1, self._confirm_log),
                 (1, lambda: NoteFounding(self.random.choice(["orders", "other"]), self.random.random() < 0.5)),
                 (2, lambda: DiscardDeliveries(self._some_dead_letters())),
+                (1, lambda: DiscardWaiting(tuple(one.key for one in self._some_deliveries()))),
+                (3, lambda: PublishTo("test", "a", b"", "", to=self.random.choice(["", *sorted(self.state.records)]))),
             ]
         make = self.random.choices([maker for _, maker in makers], [weight for weight, _ in makers])[0]
         request = Request(make(), self._request_id() if self.random.random() < 0.5 else None)
