@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 from aiohttp import web
 
-from pydrm import Permanent, Reconnect, Resource
+from pydrm import Permanent, Reconnect, Resource, Temporary
 from tests.matrix.third_party import SIGNING_KEY
 from tests.real_kinds.cluster import run
 
@@ -80,6 +80,8 @@ FAILING = {
     "undecodable": ("unknown", 0, socket("{", every_s=10, decode="json")),
     "on_change raises": ("app", 0, poll("bad")),
     "later page fails": ("third_party", 0, poll("good", next_request="next")),
+    "locked account": ("third_party", 0, poll("good", on_request="locked")),
+    "dropped at once": ("third_party", 1, socket("hello", lasts_s=1.5, code=1011)),
     "hook hangs": ("app", 0, socket()),
     "never ready": ("unknown", 0, ("custom", None, {})),
     "gone": ("third_party", 0, webhook(410)),
@@ -127,6 +129,10 @@ def register(calls, drm):
     @drm.on_message("next")
     async def next_page(response):
         return {"params": {"page": 2}}
+
+    @drm.on_request
+    async def locked(request):
+        raise Temporary("locked", delay=3600, origin="third_party")
 
     @drm.on_assigned
     async def load(hold):

@@ -270,6 +270,9 @@ class RetrySchedule:
             self.backoff.reset()
             self._failures, self._short_lived = 0, self._short_lived + 1
             delay = retry_after_s
+        elif not self._short_lived and status.hold is not None and status.hold._state.is_replaced:
+            # `reconnect` doesn't wait for the backoff of an outage that has just ended.
+            self._short_lived, delay = 1, 0.0
         else:
             self._short_lived += 1
             # An application that keeps requesting reconnects must not connect more often than one that keeps failing.

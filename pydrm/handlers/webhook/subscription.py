@@ -132,7 +132,7 @@ async def read_secret(value: str) -> str:
     try:
         return await fetch_reference(value[1:-1])
     except SecretMissing as missing:
-        raise Temporary(str(missing)) from None
+        raise Temporary(str(missing), origin="app") from None
 
 
 def _url_with_secrets(value: Json, secrets: Secrets | None) -> str:
