@@ -12,7 +12,7 @@ async def start_near_expiry(script, **attributes):
     """Run *script*, and return its node and handle once the lease is about to expire."""
     cluster = AgentCluster()
     node = cluster.add_node("a")
-    vars(node.actor).update({"script": script, "guarded": False, **attributes})
+    vars(node.actor).update({"script": script, **attributes})
     cluster.add("r")
     await asyncio.sleep(1)
     handle = node.agent.handle("r", cluster.claim("r").token)
@@ -23,7 +23,9 @@ async def start_near_expiry(script, **attributes):
     return node, handle
 
 
-@pytest.mark.parametrize("attributes", [{}, {"guarded": True, "guard_ports": [9]}], ids=["unguarded", "no socket"])
+@pytest.mark.parametrize(
+    "attributes", [{}, {"only_guarded_sockets": True, "guard_ports": [9]}], ids=["unguarded", "no socket"]
+)
 @in_virtual_time
 async def test_handler_closes_before_the_lease_expires_and_restarts_after_a_renewal(attributes):
     node, handle = await start_near_expiry(logged_runs(log := []), **attributes)

@@ -89,7 +89,7 @@ async def test_deadline_applies_to_a_callback_that_never_yields(cluster):
 
 @with_cluster
 async def test_last_callback_and_on_released_keep_their_time(cluster):
-    feed, saved = await Feed(cluster).start(), []
+    feed, saved = await Feed(cluster).start(has_peer=True), []
     feed.work = lambda message: asyncio.sleep([0.1, 0.8, 1.7][message.data])
 
     @feed.drm.on_released
