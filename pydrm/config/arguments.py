@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from datetime import timedelta
 from pathlib import Path
 from typing import Any, Literal, TypedDict
 
@@ -31,24 +32,24 @@ class Arguments(TypedDict, total=False):
     tls_key: Path | str | None
     tls_ca: Path | str | None
     insecure: bool | None
-    lease_ttl: float | str | None
+    lease_ttl: float | timedelta | str | None
     first_token: int | Literal["clock"] | None
-    drain_timeout: float | str | None
-    close_timeout: float | str | None
-    stall_timeout: float | str | None
+    drain_timeout: float | timedelta | str | None
+    close_timeout: float | timedelta | str | None
+    stall_timeout: float | timedelta | str | None
     on_unfenced: Literal["exit", "token"] | None
     give_up_after: int | None
-    quarantine: float | str | None
-    checkpoint_interval: float | str | None
+    quarantine: float | timedelta | str | None
+    checkpoint_interval: float | timedelta | str | None
     callback_threads: int | None
     readable_variables: Iterable[str] | None
     readable_directories: Iterable[Path | str] | None
     websocket_transport: Literal["websockets", "picows"] | None
-    resources: Iterable[Resource | Mapping[str, Any]] | None
-    sources: Iterable[Resource | Mapping[str, Any]] | None
+    resources: Resource | Iterable[Resource | Mapping[str, Any]] | None
+    sources: Resource | Iterable[Resource | Mapping[str, Any]] | None
     apply_on_deploy: bool | None
-    budgets: Mapping[str, Mapping[str, float]] | None
-    even_after: float | str | None
+    budgets: Mapping[str, Mapping[str, float | None]] | None
+    even_after: float | timedelta | str | None
     labels: Mapping[str, str] | None
     capacity: float | None
     fast_takeover: bool | Literal["always"] | None

@@ -11,10 +11,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any, Literal
+from typing import Any, Literal, Unpack
 
 import attrs
 
+from pydrm.config.arguments import Arguments
 from pydrm.config.identical import check_identical, identical_settings
 from pydrm.config.readers import READERS
 from pydrm.config.values import RawSettings
@@ -155,7 +156,9 @@ class Config:
         return name in self._given
 
     @classmethod
-    def load(cls, path: Path | str | None = None, environ: Mapping[str, str] | None = None, **arguments: Any) -> Config:
+    def load(
+        cls, path: Path | str | None = None, environ: Mapping[str, str] | None = None, **arguments: Unpack[Arguments]
+    ) -> Config:
         """
         Load and validate the settings of a node from *arguments*, *environ* and the TOML file at *path*.
 

@@ -62,7 +62,7 @@ class HttpPoll(DescribedResource):
         timeout: float | None = None,
         max_bytes: int | None = None,
         max_wait: float | None = None,
-        max_fresh: float | None = None,
+        max_fresh: float | str | None = None,
         max_pages: int | None = None,
         trust_first_page: bool | None = None,
         follow_redirects: bool | None = None,

@@ -203,7 +203,7 @@ def _health(status: ClusterStatus) -> str:
             return f"{status['cluster']}: NOT FORMED; node {status['node']} has not joined a cluster yet"
         return f"{status['cluster']}: NO QUORUM; showing the last state known to node {status['node']}"
     # Earlier releases don't report the health.
-    health = status.get("health", "has quorum")
+    health: str = status.get("health", "has quorum")
     health = "DEGRADED, no further voter may fail" if health == "degraded" else health
     parts = [health, failing_total(status), f"viewed from node {status['node']}"]
     return f"{status['cluster']}: {'; '.join(filter(None, parts))}"

@@ -9,10 +9,10 @@ import inspect
 import socket
 import threading
 import time
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Mapping
 from concurrent.futures import CancelledError, Future, InvalidStateError
 from functools import cache, partial
-from typing import Any, AnyStr, TypeVar, cast
+from typing import TYPE_CHECKING, Any, AnyStr, TypeVar, cast
 
 from pydrm.agent.events.publishing import Publication, given_options
 from pydrm.agent.handles.hold import Hold
@@ -460,10 +460,30 @@ class BlockingMessage:
         self.hold = hold
         self._message = message
 
-    def __getattr__(self, name: str) -> Any:
-        if name.startswith("_"):
-            raise AttributeError(name)
-        return getattr(self._message, name)
+    # Type checkers would accept any name if they saw `__getattr__`.
+    if TYPE_CHECKING:
+        data: Any
+        resource: Resource
+        token: int
+        valid: bool
+        state: dict[str, Any]
+        # Each of these exists only for one kind: see StreamEvent, Response, Entry and ChannelMessage.
+        event: str
+        id: str
+        status: int
+        headers: Mapping[str, str]
+        changed: bool
+        url: str
+        stream: str
+        entry_id: str
+        channel: str
+        pattern: str
+    else:
+
+        def __getattr__(self, name: str) -> Any:
+            if name.startswith("_"):
+                raise AttributeError(name)
+            return getattr(self._message, name)
 
     def __repr__(self) -> str:
         return repr(self._message)

@@ -21,7 +21,7 @@ import attrs
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.run import AtRelease, run_app
 from pydrm.core.state.records.resource import Resource
-from pydrm.errors import HandlerError
+from pydrm.errors import FailureOrigin, HandlerError
 from pydrm.handlers.blocking.calls import BlockingCalls
 from pydrm.handlers.blocking.functions import is_blocking
 from pydrm.handlers.delivery.counters import Counts
@@ -71,7 +71,7 @@ class DeliveryAttempt:
     body: str = attrs.field(repr=False)
     error: str
     summary: str
-    origin: str
+    origin: FailureOrigin | Literal[""]
     outcome: Literal["delivered", "retry", "dead_letter"]
     retry_in: float | None
     pauses: bool

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence, Set
+from typing import Literal
 
 import attrs
 
@@ -11,6 +12,8 @@ from pydrm.core.state.records.nodes import NodeState, Role
 from pydrm.core.state.state import State
 from pydrm.engine import EngineStatus
 from pydrm.engine.links.handshake import IF_QUORUM
+
+_VoterState = Literal["down", "stopping", "unreachable"]
 
 
 @attrs.frozen
@@ -26,14 +29,14 @@ class Quorum:
     """
 
     voters: Sequence[str]
-    unavailable: Mapping[str, str]
+    unavailable: Mapping[str, _VoterState]
     exists: bool
     eligible: Set[str] | None = None
 
     @classmethod
     def seen_by(cls, me: str, state: State, status: EngineStatus, *, identical: bool = False) -> Quorum:
         """Return the view of the node *me*. A lease outlives a crashed node, so connections are checked too."""
-        unavailable = {}
+        unavailable: dict[str, _VoterState] = {}
         for name in status.voters:
             node = state.nodes.get(name)
             if node is None or not node.is_alive:
@@ -55,7 +58,7 @@ class Quorum:
         return max(self._available() - _needed(len(self.voters)), 0) if self.exists else 0
 
     @property
-    def health(self) -> str:
+    def health(self) -> Literal["healthy", "degraded", "no quorum"]:
         """See `ClusterStatus.health`. A single voter never had redundancy, so it doesn't count as degraded."""
         if not self.exists:
             return "no quorum"
