@@ -1,5 +1,5 @@
 """
-Measures the memory and idle CPU time of plain `def` handlers, beside async ones. Linux only.
+Compares the memory and idle CPU time of plain `def` handlers and async handlers. Linux only.
 
     python benchmarks/blocking.py [--handlers 500] [--seconds 20]
 
@@ -51,7 +51,9 @@ def measure(kind: str, handlers: int, seconds: float) -> str:
             percent = 100 * (time.process_time() - before_s) / seconds
             added_mb, stopping = resident_mb() - before_mb, time.monotonic()
         stop_s = time.monotonic() - stopping
-        return f"{kind}: {opened} open, +{added_mb:.1f} MB, {percent:.2f}% of a core at rest, stopped in {stop_s:.2f} s"
+        return (
+            f"{kind}: {opened} open, +{added_mb:.1f} MB, {percent:.2f}% of a core when idle, stopped in {stop_s:.2f} s"
+        )
 
     return asyncio.run(main())
 

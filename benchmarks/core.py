@@ -3,8 +3,8 @@ Measures the state machine alone, at a given size: no disk, no network, one proc
 
     python benchmarks/core.py [--size 1000000]    (with pydrm installed)
 
-The requests are decoded from entries of a log, as in a node; the times are those of apply alone. They are CPU
-times of this process, so other processes on the machine do not count.
+Requests are decoded from Raft log entries, as in a node, but only `apply` is timed. The figures are CPU times of this
+process, so other processes on the machine don't affect them.
 """
 
 from __future__ import annotations
@@ -59,13 +59,13 @@ class Bench:
         self.apply(RaiseProtocol(PROTOCOL))
         batches = (range(start, min(start + BATCH, self.size)) for start in range(0, self.size, BATCH))
         times = [self.apply(AddResources(tuple(map(definition, batch)))) for batch in batches]
-        show_rate("adds, 500 in a command", self.size, times)
-        show_pauses("  one such command", times)
+        show_rate("adds, 500 per command", self.size, times)
+        show_pauses("  per command", times)
         gc.collect()
         show("memory of the state, by RSS", (rss_bytes() - before) / self.size, "bytes/resource")
 
     def collect(self) -> None:
-        show_pauses("a full garbage collection", [took(gc.collect) for _ in range(9)])
+        show_pauses("a full garbage collection", [timed(gc.collect) for _ in range(9)])
 
     def renew(self) -> None:
         node = self.state.nodes["node-1"]
@@ -79,24 +79,24 @@ class Bench:
         saves = [Save(each.resource, each.slot, each.holder.token, b"a cursor") for each in held if each.holder]
         batches = (tuple(saves[start : start + BATCH]) for start in range(0, len(saves), BATCH))
         times = [self.apply(SaveCheckpoints(node.name, node.incarnation, batch)) for batch in batches]
-        show_rate("checkpoints, 500 in a command", len(saves), times)
+        show_rate("checkpoints, 500 per command", len(saves), times)
 
     def add_singly(self) -> None:
         times = [self.apply(AddResources((definition(number),))) for number in self._new(3000)]
         show_pauses("one resource added", times)
 
-    def picture(self) -> None:
-        """Measure a snapshot, without file and network."""
-        show_pauses("a snapshot taken", [took(lambda: take(self.state)) for _ in range(9)])
-        picture = take(self.state)
+    def snapshot(self) -> None:
+        """Measure a snapshot, without disk or network I/O."""
+        show_pauses("a snapshot taken", [timed(lambda: take(self.state)) for _ in range(9)])
+        snapshot = take(self.state)
         added = [self.apply(AddResources(tuple(map(definition, self._new(BATCH))))) for _ in range(9)]
-        show_pauses("  the first commands that add 500 after it", added)
+        show_pauses("  the next commands, 500 adds each", added)
         start = time.process_time()
         encode = msgspec.msgpack.Encoder().encode
-        chunks = [(section, encode(chunk)) for section in Section for chunk in picture.chunks(section)]
+        chunks = [(section, encode(chunk)) for section in Section for chunk in snapshot.chunks(section)]
         show("  encoded in chunks of 1000", sum(len(chunk) for _, chunk in chunks) / 1e6, "MB")
-        show_seconds("    which takes", time.process_time() - start)
-        self._restore(picture.head, chunks)
+        show_seconds("    encoding time", time.process_time() - start)
+        self._restore(snapshot.head, chunks)
 
     def _restore(self, head: Head, chunks: list[tuple[Section, bytes]]) -> None:
         decoders = {section: msgspec.msgpack.Decoder(tuple[section.record_type, ...]) for section in Section}
@@ -107,36 +107,36 @@ class Bench:
             start = time.process_time()
             items = decoders[section].decode(chunk)
             reading.append(time.process_time() - start)
-            adding.append(took(lambda section=section, items=items: restoring.add(section, items)))
+            adding.append(timed(lambda section=section, items=items: restoring.add(section, items)))
         finishing = list(steps(restoring.finish()))
-        show_seconds("a state restored of them", sum(adding) + sum(finishing))
-        show_seconds("  decoding them, on top", sum(reading))
-        show("  memory of it, by RSS", (rss_bytes() - before) / len(restoring.state.records), "bytes/resource")
+        show_seconds("a state restored from the chunks", sum(adding) + sum(finishing))
+        show_seconds("  additional decoding time", sum(reading))
+        show("  restored state, by RSS", (rss_bytes() - before) / len(restoring.state.records), "bytes/resource")
         show_pauses("  one chunk added", adding)
         show_pauses("  one step of finishing", finishing)
-        show_pauses("  one step of giving up the former state", list(steps(restoring.state.empty())))
+        show_pauses("  one step of freeing the old state", list(steps(restoring.state.empty())))
 
     def expire(self) -> None:
-        """End the lease of one of three nodes: a third of the resources changes hands."""
+        """Expire the lease of one of three nodes, so that a third of the resources fail over."""
         node = self.state.nodes["node-3"]
         lost = len(self.state.held_by(node.name, node.incarnation))
-        times = [self.apply(Expire(node.name, node.incarnation, node.count)), *self._go_on_placing()]
+        times = [self.apply(Expire(node.name, node.incarnation, node.count)), *self._finish_placement()]
         show_rate("taken over from a dead node", lost, times)
-        show_pauses("  one such command", times)
+        show_pauses("  per command", times)
 
     def release(self) -> None:
-        """Let the dead node join again, and the others hand over its share."""
+        """Rejoin the dead node and rebalance."""
         self._join("node-3")
-        self._go_on_placing()
+        self._finish_placement()
         moving = sum(assignment.phase is Phase.RELEASING for assignment in self.state.assignments.values())
         times = [self.apply(command) for command in self._releases()]
         show_rate("handed over to a node that joined", moving, times)
-        show_pauses("  one such command", times)
+        show_pauses("  per command", times)
 
     def apply(self, command: Command) -> float:
         """Apply *command*, which is decoded first; return the seconds that applying took."""
         [request] = decode_entry(encode_entry([encode_request(Request(command))]))
-        return took(lambda: apply(self.state, request))
+        return timed(lambda: apply(self.state, request))
 
     def _new(self, count: int) -> range:
         self._added += count
@@ -147,7 +147,7 @@ class Bench:
         self._nonce += 1
         self.apply(Join(name, str(self._nonce), old.incarnation if old else 0, LEASE_TTL_MS, protocol=PROTOCOL))
 
-    def _go_on_placing(self) -> list[float]:
+    def _finish_placement(self) -> list[float]:
         times = []
         while unfinished(self.state):
             times.append(self.apply(Place()))
@@ -171,7 +171,7 @@ def definition(number: int) -> Definition:
     return Definition(f"resource-{number:07}", "websocket", fields)
 
 
-def took(work: Callable[[], object]) -> float:
+def timed(work: Callable[[], object]) -> float:
     start = time.process_time()
     work()
     return time.process_time() - start
@@ -193,27 +193,27 @@ def rss_bytes() -> int:
         return int(statm.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
-def show_rate(what: str, count: int, seconds: Iterable[float]) -> None:
-    show(what, count / sum(seconds), "/s")
+def show_rate(label: str, count: int, seconds: Iterable[float]) -> None:
+    show(label, count / sum(seconds), "/s")
 
 
-def show_seconds(what: str, seconds: float) -> None:
-    print(f"{what:<44}{seconds:>14.2f} s", flush=True)
+def show_seconds(label: str, seconds: float) -> None:
+    print(f"{label:<44}{seconds:>14.2f} s", flush=True)
 
 
-def show_pauses(what: str, seconds: Sequence[float]) -> None:
+def show_pauses(label: str, seconds: Sequence[float]) -> None:
     sorted_ms = [value * 1000 for value in sorted(seconds)]
     p99_ms = sorted_ms[math.ceil(len(sorted_ms) * 0.99) - 1]
     median = f"{statistics.median(sorted_ms):.3f}"
-    print(f"{what:<44}{median:>14} ms    p99 {p99_ms:.3f} ms, longest {sorted_ms[-1]:.3f} ms", flush=True)
+    print(f"{label:<44}{median:>14} ms    p99 {p99_ms:.3f} ms, longest {sorted_ms[-1]:.3f} ms", flush=True)
 
 
-def show(what: str, value: float, unit: str) -> None:
-    print(f"{what:<44}{value:>14,.0f} {unit}", flush=True)
+def show(label: str, value: float, unit: str) -> None:
+    print(f"{label:<44}{value:>14,.0f} {unit}", flush=True)
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description="What the state machine alone costs, without disk and network.")
+    parser = argparse.ArgumentParser(description="Measure the state machine without disk or network I/O.")
     parser.add_argument("--size", type=int, default=1_000_000, metavar="N")
     options = parser.parse_args()
     print(f"{options.size:,} resources, {len(NAMES)} nodes, one process")
@@ -225,7 +225,7 @@ def main() -> int:
         bench.renew,
         bench.save,
         bench.add_singly,
-        bench.picture,
+        bench.snapshot,
         bench.expire,
         bench.release,
     ):

@@ -1,20 +1,20 @@
 """
-Measures the engine, beside PySyncObj alone and the disk alone on the same machine.
+Compares the engine with plain PySyncObj and with raw disk writes on the same machine.
 
     python benchmarks/engine.py [--rounds 3] [--only NAME ...] [--resources 100000]    (with pydrm installed)
 
     latency    one small command at a time, from the leader and from a follower
-    commands   many small commands at the same time
+    commands   many concurrent small commands
     resources  resources, added in commands of 500
     idle       the cost of a node that only renews its lease
-    workers    the cost of fifty workers for the voters that they follow
+    workers    the load that fifty non-voting nodes put on the voters
     leader     the time from killing the leader until another node applies something new
     add        one `drm.add`: the time until it is acknowledged, and until the holder has opened the resource
-    restart    the time in which a node comes back to a cluster with many resources
+    restart    the time that a node takes to rejoin a cluster with many resources
 
-Three processes, with their data directories on this machine's disk, and this script share its cores. So the numbers
-show the order of magnitude on such a machine, and no more. They are about Raft: except in `idle`, `add` and one line of
-`resources`, the nodes renew leases, but have no agent that would open their resources.
+Three node processes and this script share the machine's cores and disk, so the results only show the order of
+magnitude. They measure Raft: except in `idle`, `add` and one row of `resources`, the nodes renew their leases but run
+no agent, so no resource is opened.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ FIGURES: dict[str, Callable[[Testbed], None]] = {
 def main() -> int:
     if sys.argv[1:2] == [CHILD]:
         return baseline.main() if sys.argv[2] == "baseline" else child.main()
-    parser = argparse.ArgumentParser(description="How fast the engine is.")
+    parser = argparse.ArgumentParser(description="Measure the Raft engine.")
     parser.add_argument("--rounds", type=int, default=3, metavar="N", help="the number of measurements")
     parser.add_argument("--only", nargs="+", choices=FIGURES, default=list(FIGURES), metavar="NAME")
     parser.add_argument("--resources", type=int, default=100_000, metavar="N", help="for `restart`")

@@ -1,10 +1,10 @@
 """
-Measures how long a resource has no holder: min, median and max of ten beside the aim, as the third party saw it.
+Measures how long a resource has no holder, as seen by the third party. Prints the target, min, median and max.
 
     python benchmarks/failover.py [--resources 1000] [--rounds 10] [--ttl 1.5]    (with pydrm installed)
 
-Three nodes, a third party and this script share one machine, over loopback. So the numbers show the order of magnitude,
-and no more. tests/acceptance checks on any machine that nothing is held twice or lost, and asserts no seconds.
+Three nodes, a third party and this script share one machine, so the results only show the order of magnitude.
+tests/acceptance checks that no resource is held twice or lost, without asserting timings.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ from pydrm.testing.processes import ProcessCluster
 from pydrm.testing.witness import Witness
 
 NAMES = "abc"
-PATIENCE_S = 60.0
-REST_S = 1.0  # between two rounds
+TIMEOUT_S = 60.0
+PAUSE_S = 1.0  # between two rounds
 
 
 class Bench:
@@ -39,14 +39,14 @@ class Bench:
         self._resources = resources
 
     def start(self) -> float:
-        """Measure from the start of the last node until all resources are held, in equal shares."""
+        """Measure from the start of the last node until all resources are held and balanced."""
         started_s = self._cluster.start()
         return self._settle(NAMES, started_s) - started_s
 
     def kill(self, *, leader: bool) -> tuple[float, float]:
         """
-        Measure from kill -9 until the last of the node's resources is held again; and from its start until it has its
-        share.
+        Measure from kill -9 until all of the node's resources have failed over, and from its restart until the load is
+        balanced.
         """
         leads = self._cluster.leader()
         victim = leads if leader else next(name for name in NAMES if name != leads)
@@ -60,20 +60,20 @@ class Bench:
         """Stop a node with SIGTERM; return the gap of each resource that it handed over."""
         lost = self._held_by(victim)
         stopped_s = self._cluster[victim].terminate()
-        self._cluster[victim].wait(timeout_s=PATIENCE_S)
+        self._cluster[victim].wait(timeout_s=TIMEOUT_S)
         self._settle([name for name in NAMES if name != victim], stopped_s)
         gaps = self._witness.diary().gaps(lost, stopped_s)
         self._rejoin(victim)
         return [gap.seconds for gap in gaps]
 
     def restart(self, victim: str) -> float:
-        """Kill a node with kill -9 and start it at once; measure from the start until it has its share back."""
+        """Kill a node and restart it immediately. Measure from the restart until the load is balanced."""
         share = self._held_by(victim)
         killed_s = self._cluster[victim].kill()
         started_s = self._cluster.start(victim)
-        back_s = self._witness.wait_back(share, killed_s, timeout_s=PATIENCE_S)
+        back_s = self._witness.wait_back(share, killed_s, timeout_s=TIMEOUT_S)
         self._settle(NAMES, back_s)
-        self._witness.watch(REST_S)
+        self._witness.watch(PAUSE_S)
         return back_s - started_s
 
     def check(self) -> None:
@@ -85,16 +85,21 @@ class Bench:
     def _rejoin(self, name: str) -> float:
         started_s = self._cluster.start(name)
         seconds = self._settle(NAMES, started_s) - started_s
-        self._witness.watch(REST_S)
+        self._witness.watch(PAUSE_S)
         return seconds
 
     def _held_by(self, name: str) -> list[str]:
-        return [stay.resource for stays in self._witness.diary().held().values() for stay in stays if stay.node == name]
+        return [
+            session.resource
+            for sessions in self._witness.diary().held().values()
+            for session in sessions
+            if session.node == name
+        ]
 
     def _settle(self, nodes: Sequence[str], since_s: float) -> float:
-        settled_s = self._witness.wait_settled(self._resources, nodes, since_s, timeout_s=PATIENCE_S)
+        settled_s = self._witness.wait_settled(self._resources, nodes, since_s, timeout_s=TIMEOUT_S)
         if settled_s == math.inf:
-            raise SystemExit(f"not settled after {PATIENCE_S:.0f} s\n{self._cluster.log_tails()}")
+            raise SystemExit(f"not settled after {TIMEOUT_S:.0f} s\n{self._cluster.log_tails()}")
         return settled_s
 
 
@@ -116,18 +121,18 @@ def measure(resources: int, rounds: int, ttl_s: float) -> None:
             starts.append(bench.start())
     with testbed(resources, ttl_s) as bench:
         starts.append(bench.start())
-        show("three nodes started: all held", starts, aim_s=3.0)
+        show("three nodes started: all held", starts, target_s=3.0)
         rejoins: list[float] = []
         for leader in (True, False):
             takeovers, returns = zip(*(bench.kill(leader=leader) for _ in range(rounds)), strict=True)
-            show(f"kill -9 of {'the leader' if leader else 'a follower'}: held again", takeovers, aim_s=ttl_s + 0.7)
+            show(f"kill -9 of {'the leader' if leader else 'a follower'}: held again", takeovers, target_s=ttl_s + 0.7)
             rejoins += returns
-        show("started again later: has its share", rejoins)
+        show("restarted later: rebalanced", rejoins)
         restarts = [bench.restart(victim) for victim in victims(rounds)]
-        show("kill -9, started again at once: has its share", restarts, aim_s=1.5)
+        show("kill -9, restarted immediately: rebalanced", restarts, target_s=1.5)
         gaps = [bench.stop(victim) for victim in victims(rounds)]
-        show("SIGTERM: longest gap of a resource", [max(round_gaps) for round_gaps in gaps], aim_s=0.25)
-        show("SIGTERM: 99 % of the gaps are below", [percentile(round_gaps, 99) for round_gaps in gaps])
+        show("SIGTERM: longest gap of a resource", [max(round_gaps) for round_gaps in gaps], target_s=0.25)
+        show("SIGTERM: 99th percentile of the gaps", [percentile(round_gaps, 99) for round_gaps in gaps])
 
 
 def victims(rounds: int) -> list[str]:
@@ -135,19 +140,19 @@ def victims(rounds: int) -> list[str]:
 
 
 def percentile(values: Sequence[float], percent: int) -> float:
-    """Return the percentile by the nearest rank."""
+    """Return the nearest-rank percentile."""
     return sorted(values)[math.ceil(len(values) * percent / 100) - 1]
 
 
-def show(what: str, seconds: Sequence[float], *, aim_s: float | None = None) -> None:
-    """Print a line of the table. All of *seconds* should be below *aim_s*."""
+def show(label: str, seconds: Sequence[float], *, target_s: float | None = None) -> None:
+    """Print a line of the table. All of *seconds* should be below *target_s*."""
     numbers = (min(seconds), statistics.median(seconds), max(seconds))
-    aim = f"{aim_s * 1000:9.0f}" if aim_s is not None else ""
-    print(f"{what:<46}" + "".join(f"{number * 1000:9.0f}" for number in numbers) + aim, flush=True)
+    target = f"{target_s * 1000:9.0f}" if target_s is not None else ""
+    print(f"{label:<46}" + "".join(f"{number * 1000:9.0f}" for number in numbers) + target, flush=True)
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description="Times of start, takeover and handover, by the third party's diary.")
+    parser = argparse.ArgumentParser(description="Measure startup, failover and handover times.")
     parser.add_argument("--resources", type=int, default=1000, metavar="N")
     parser.add_argument("--rounds", type=int, default=10, metavar="N")
     parser.add_argument("--ttl", type=float, default=1.5, metavar="SECONDS", help="the nodes' lease_ttl")
@@ -155,7 +160,7 @@ def main() -> int:
     compile_ahead()
     print(f"{options.resources} resources, 3 nodes, {options.rounds} rounds, lease_ttl {options.ttl:g} s")
     print(f"{os.cpu_count()} cores, {platform.machine()}, {platform.system()}, Python {platform.python_version()}\n")
-    print(f"{'milliseconds':<46}{'min':>9}{'median':>9}{'max':>9}{'aim':>9}")
+    print(f"{'milliseconds':<46}{'min':>9}{'median':>9}{'max':>9}{'target':>9}")
     measure(options.resources, options.rounds, options.ttl)
     return 0
 

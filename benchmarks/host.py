@@ -4,9 +4,9 @@ Measures what a node costs the web app in whose process it runs.
     python benchmarks/host.py [--resources 0 3000] [--requests 2000] [--rounds 5] [--route async|sync] [--untuned]
 
 The app is FastAPI under uvicorn. Each request parses an XML document into a tree with reference cycles, as an ORM or an
-HTML parser would build. One client sends requests back to back. The floor is the same app without pydrm; in the other
-rows its process is also one of three voters, and holds all websockets. Each round starts a new process for each row.
-The rows take turns in short batches of requests, because the speed of a shared machine drifts by more than the aim.
+HTML parser would build. One client sends requests back to back. The baseline is the same app without pydrm; in the
+other rows its process is also one of three voters, and holds all websockets. Each round starts a new process per row.
+The rows alternate in short batches of requests, because the speed of a shared machine drifts by more than the target.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ SAMPLES = 100
 WARM_UP_REQUESTS = 100
 DOCUMENT = "<r>" + "".join(f'<i id="{i}"><t>title {i}</t><p>{i}.5</p></i>' for i in range(100)) + "</r>"
 
-MEMORY_AIM_MB = 20
-CPU_AIM_PERCENT = 5
+MEMORY_TARGET_MB = 20
+CPU_TARGET_PERCENT = 5
 QUIET_CORE_PERCENT = 80
 
 
@@ -56,7 +56,7 @@ class Cost(NamedTuple):
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description="What a node costs a web app that makes cyclic garbage.")
+    parser = argparse.ArgumentParser(description="Measure a node's overhead in a web app that creates cyclic garbage.")
     parser.add_argument("--resources", type=int, nargs="+", default=[0, 3000], metavar="N")
     parser.add_argument("--requests", type=int, default=2000, metavar="N", help="in each round")
     parser.add_argument("--rounds", type=int, default=5, metavar="N")
@@ -81,18 +81,20 @@ def main() -> int:
         "| | memory | above the app alone | growth | CPU time per request | above the app alone (range) | of a core |"
     )
     print("|---|---|---|---|---|---|---|")
-    floor = Cost(*map(median, zip(*costs[None], strict=True)))
+    baseline = Cost(*map(median, zip(*costs[None], strict=True)))
     for resources, rounds in costs.items():
         cost = Cost(*map(median, zip(*rounds, strict=True)))
         name = "the app alone" if resources is None else f"{resources} resources" if resources else "an idle node"
         percents = [one.cpu_percent for one in rounds]
         print(
-            f"| {name} | {cost.memory_mb:.0f} MB | {cost.memory_mb - floor.memory_mb:+.1f} MB "
+            f"| {name} | {cost.memory_mb:.0f} MB | {cost.memory_mb - baseline.memory_mb:+.1f} MB "
             f"| {cost.growth_mb:+.1f} MB | {cost.cpu_ms:.2f} ms "
             f"| {cost.cpu_percent:+.1f} % ({min(percents):+.1f} to {max(percents):+.1f}) | {cost.core_percent:.0f} % |"
         )
-    print(f"\nAims: an idle node adds at most {MEMORY_AIM_MB} MB and {CPU_AIM_PERCENT} %. Memory grows in no row.")
-    if floor.core_percent < QUIET_CORE_PERCENT:
+    print(
+        f"\nTargets: an idle node adds at most {MEMORY_TARGET_MB} MB and {CPU_TARGET_PERCENT} %. Memory must not grow."
+    )
+    if baseline.core_percent < QUIET_CORE_PERCENT:
         print("The machine was busy. A node's cost is per second, so fewer requests shared it, and it looks higher.")
     return 0
 
@@ -101,16 +103,16 @@ Get = Callable[[str], Any]
 
 
 def measure(apps: list[Get], route: str, requests: int) -> list[Cost]:
-    """Return the cost of each of *apps*, of which the first is the floor."""
+    """Return the cost of each of *apps*, of which the first is the baseline."""
     for get in apps:
         batch(get, route, WARM_UP_REQUESTS)
-    turns = [[batch(get, route, max(requests // SAMPLES, 1)) for get in apps] for _ in range(SAMPLES)]
-    costs, floor_ms = [], sum(turn[0][1] for turn in turns)
-    for batches in zip(*turns, strict=True):
+    interleaved = [[batch(get, route, max(requests // SAMPLES, 1)) for get in apps] for _ in range(SAMPLES)]
+    costs, baseline_ms = [], sum(turn[0][1] for turn in interleaved)
+    for batches in zip(*interleaved, strict=True):
         memory_mb, cpu_ms, wall_ms = zip(*batches, strict=True)
         growth_mb = max(memory_mb[SAMPLES // 2 :]) - max(memory_mb[: SAMPLES // 2])
         # Sums, because a median would leave out the batches with a full collection.
-        percents = 100 * (sum(cpu_ms) / floor_ms - 1), 100 * sum(cpu_ms) / sum(wall_ms)
+        percents = 100 * (sum(cpu_ms) / baseline_ms - 1), 100 * sum(cpu_ms) / sum(wall_ms)
         costs.append(Cost(median(memory_mb), growth_mb, sum(cpu_ms) / SAMPLES, *percents))
     return costs
 
@@ -150,11 +152,13 @@ def with_node(resources: int, *, tunes: bool) -> Iterator[Get]:
             if resources:
                 definitions = [Resource.from_dict({**one, "requires": labels}) for one in witness.resources(resources)]
                 Client(cluster.admins["b"], timeout=TIMEOUT_S).add(*definitions)
-            if not witness.wait_until(lambda diary: len(diary.held()) == resources, timeout_s=TIMEOUT_S):
+            if not witness.wait_until(
+                lambda connection_log: len(connection_log.held()) == resources, timeout_s=TIMEOUT_S
+            ):
                 raise SystemExit(f"not all resources are held:\n{cluster.log_tails()}")
             began_s = time.monotonic()
             yield get
-            if closed := sum(not stay.lasts and stay.until_s > began_s for stay in witness.diary().stays()):
+            if closed := sum(not session.lasts and session.until_s > began_s for session in witness.diary().stays()):
                 print(f"{closed} connections were closed during a round with {resources} resources", flush=True)
 
 

@@ -1,19 +1,17 @@
 """
-Measures the CPU time of a request of the kind http_poll, beside one of bare aiohttp.
+Compares the CPU time per request of an http_poll resource and of bare aiohttp.
 
     python benchmarks/http_poll.py [--rounds 3] [--pollers 2000] [--interval 5] [--seconds 15]   (with pydrm installed)
 
-The clients take turns, each in processes of its own:
+The clients alternate, each in its own processes:
 
     - bare aiohttp with the same limits, in a loop for each url
-    - one node of pydrm with its data directory on disk, and an interval from which on each poll is in the log before it
-      is sent
-    - three such nodes that share the pollers, so that the log is on three disks
-    - one node with an interval that is just too short for that
+    - one node with its data directory on disk, and an interval so long that each poll is first claimed in the Raft log
+    - three such nodes that share the pollers, so that each claim is written three times
+    - one node with a slightly shorter interval, whose polls are not claimed
 
-Of the nodes' time the app's thread, which polls, is also shown alone, and so are the other threads, which replicate;
-and their time without polls. The server is a process of its own too, and always gives the same answer. The time before
-all pollers of a client are at work does not count.
+The nodes' CPU time is split into the app's thread, which polls, and the other threads, which replicate. Their idle CPU
+time is shown too. The server is a separate process with a fixed response. The measurement starts once all pollers run.
 """
 
 from __future__ import annotations
@@ -39,36 +37,36 @@ from pydrm import Resource, ResourceManager
 
 BODY = b'{"price": 100, "text": "' + b"x" * 200 + b'"}'
 RESPONSE = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n" % len(BODY) + BODY
-# From this interval on, each poll is in the log before it is sent: see `pydrm.handlers.http_poll.poller`.
+# At this interval or longer, each poll is first claimed in the Raft log; see `pydrm.handlers.http_poll.poller`.
 CLAIMED_FROM_S = 5.0
 NEVER_S = 86_400.0
 START_TIMEOUT_S = 90.0
 SETTLE_S = 4.0  # from the first request until all are open
 
 
-class Third(asyncio.Protocol):
+class Server(asyncio.Protocol):
     """A minimal HTTP server: one response for each request head."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = transport
 
     def data_received(self, data: bytes) -> None:
-        global answered
+        global responses
         heads = data.count(b"\r\n\r\n")
-        answered += heads
+        responses += heads
         assert isinstance(self.transport, asyncio.Transport)
         self.transport.write(RESPONSE * heads)
 
 
-answered = 0
+responses = 0
 
 
 async def serve() -> None:
-    server = await asyncio.get_running_loop().create_server(Third, "127.0.0.1", 0, backlog=4096)
+    server = await asyncio.get_running_loop().create_server(Server, "127.0.0.1", 0, backlog=4096)
     print(server.sockets[0].getsockname()[1], flush=True)
     loop = asyncio.get_running_loop()
     while await loop.run_in_executor(None, sys.stdin.readline):
-        print(answered, flush=True)
+        print(responses, flush=True)
 
 
 async def bare(port: int, pollers: int, interval_s: float) -> None:
@@ -88,8 +86,8 @@ async def bare(port: int, pollers: int, interval_s: float) -> None:
                 tasks.create_task(poll(number))
 
 
-async def ours(port: int, pollers: int, interval_s: float, binds: list[str]) -> None:
-    """Run the first of the nodes at *binds*; start the others as processes that do the same with another node first."""
+async def managed(port: int, pollers: int, interval_s: float, binds: list[str]) -> None:
+    """Run the node at the first of *binds*. The other nodes run this function in their own processes."""
     names = [f"n{bind.rpartition(':')[2]}" for bind in binds]
     peers = dict(zip(names[1:], binds[1:], strict=True))
     with tempfile.TemporaryDirectory(prefix="pydrm-benchmark-") as directory:
@@ -97,7 +95,7 @@ async def ours(port: int, pollers: int, interval_s: float, binds: list[str]) -> 
         node = ResourceManager(cluster="bench", node=names[0], bind=bind, peers=peers, data_dir=directory)
         async with node as drm:
             url = f"http://127.0.0.1:{port}/{{id}}"
-            # Every node may add them: those that exist stay as they are.
+            # Adding is idempotent, so every node does it.
             await drm.add(
                 Resource(f"r{number}", kind="http_poll", url=url, interval=interval_s) for number in range(pollers)
             )
@@ -123,27 +121,27 @@ class Cost:
 
 
 def measure(client: str, options: argparse.Namespace, interval_s: float, nodes: int = 1) -> Cost:
-    with contextlib.ExitStack() as ending:
-        server = ending.enter_context(_child("serve"))
+    with contextlib.ExitStack() as stack:
+        server = stack.enter_context(_child("serve"))
         port = int(_line(server))
         binds = [f"127.0.0.1:{bind}" for bind in _free_ports(nodes)]
         processes = [
-            ending.enter_context(
+            stack.enter_context(
                 _child(client, str(port), str(options.pollers), str(interval_s), *binds[first:], *binds[:first])
             )
             for first in range(nodes)
         ]
         deadline_s = time.monotonic() + START_TIMEOUT_S
-        while interval_s != NEVER_S and not _answered(server):
+        while interval_s != NEVER_S and not _response_count(server):
             if time.monotonic() > deadline_s:
                 raise SystemExit(f"{client} sent no request within {START_TIMEOUT_S:g} s")
             time.sleep(0.1)
         time.sleep(SETTLE_S + min(interval_s, CLAIMED_FROM_S))
-        before, answered_before = [_cpu_s(process.pid) for process in processes], _answered(server)
+        before, responses_before = [_cpu_s(process.pid) for process in processes], _response_count(server)
         time.sleep(options.seconds)
-        after, requests = [_cpu_s(process.pid) for process in processes], _answered(server) - answered_before
+        after, requests = [_cpu_s(process.pid) for process in processes], _response_count(server) - responses_before
         ended = [process.poll() for process in processes]
-        assert not any(ended), f"a client ended by itself: {ended}"
+        assert not any(ended), f"a client exited unexpectedly: {ended}"
         # With NEVER_S, the only requests are the first ones of pollers that a busy machine has opened late.
         per = options.seconds if interval_s == NEVER_S else requests
         polling, whole = (
@@ -177,7 +175,7 @@ def _line(process: subprocess.Popen[str]) -> str:
     return process.stdout.readline()
 
 
-def _answered(server: subprocess.Popen[str]) -> int:
+def _response_count(server: subprocess.Popen[str]) -> int:
     assert server.stdin is not None
     server.stdin.write("\n")
     server.stdin.flush()
@@ -192,16 +190,16 @@ def _cpu_s(pid: int) -> tuple[float, float]:
     return (int(main[11]) + int(main[12])) / ticks_per_s, (int(whole[11]) + int(whole[12])) / ticks_per_s
 
 
-def show(what: str, values: list[float], aim: str = "") -> None:
+def show(label: str, values: list[float], target: str = "") -> None:
     numbers = (min(values), statistics.median(values), max(values))
-    print(f"  {what:<64}{aim:>8}" + "".join(f"{number:>10.2f}" for number in numbers), flush=True)
+    print(f"  {label:<64}{target:>8}" + "".join(f"{number:>10.2f}" for number in numbers), flush=True)
 
 
 def main() -> int:
     if sys.argv[1:2] == ["child"]:
         child(*sys.argv[2:])
         return 0
-    parser = argparse.ArgumentParser(description="What a request of the http_poll kind costs.")
+    parser = argparse.ArgumentParser(description="Measure the CPU time per request of an HTTP poll.")
     parser.add_argument("--rounds", type=int, default=3, metavar="N", help="the number of measurements")
     parser.add_argument("--pollers", type=int, default=2000, metavar="N")
     parser.add_argument("--interval", type=float, default=CLAIMED_FROM_S, metavar="S", help="5 or more")
@@ -210,36 +208,38 @@ def main() -> int:
     print(
         f"{options.pollers} pollers, {options.rounds} rounds, {os.cpu_count()} CPUs, Python {platform.python_version()}"
     )
-    print(f"{'us of CPU for each request':<66}" + "".join(f"{it:>{8 if it == 'aim' else 10}}" for it in COLUMNS))
+    print(f"{'us of CPU per request':<66}" + "".join(f"{it:>{8 if it == 'target' else 10}}" for it in COLUMNS))
     short_s = CLAIMED_FROM_S - 1
     modes = {
         f"bare aiohttp, every {options.interval:g} s": ("bare", options.interval, 1),
-        f"http_poll, every {short_s:g} s, without the log": ("ours", short_s, 1),
-        f"http_poll, every {options.interval:g} s, by the log; one node": ("ours", options.interval, 1),
-        f"http_poll, every {options.interval:g} s, by the log; three nodes": ("ours", options.interval, 3),
-        "three nodes, nothing polled: us in a second": ("ours", NEVER_S, 3),
+        f"http_poll, every {short_s:g} s, unclaimed": ("managed", short_s, 1),
+        f"http_poll, every {options.interval:g} s, claimed; one node": ("managed", options.interval, 1),
+        f"http_poll, every {options.interval:g} s, claimed; three nodes": ("managed", options.interval, 3),
+        "three nodes, idle: us per second": ("managed", NEVER_S, 3),
     }
     costs: dict[str, list[Cost]] = {mode: [] for mode in modes}
     for _ in range(options.rounds):
         for mode, (client, interval_s, nodes) in modes.items():
             costs[mode].append(measure(client, options, interval_s, nodes))
-    floor, short, one, three, idle = costs.values()
+    baseline, short, one, three, idle = costs.values()
     for mode, measured in costs.items():
         show(mode, [cost.whole for cost in measured])
-        if measured is not floor:
-            show("    of that, the threads that poll", [cost.polling for cost in measured])
-    for what, measured in (("without the log", short), ("one node", one), ("three nodes", three)):
-        ratios = [mine.whole / its.whole for mine, its in zip(measured, floor, strict=True)]
-        show(f"http_poll / bare; {what}", ratios, "<= 1.3")
-    ratios = [mine.polling / its.whole for mine, its in zip(three, floor, strict=True)]
-    show("http_poll / bare; three nodes, the threads that poll alone", ratios)
+        if measured is not baseline:
+            show("    polling threads", [cost.polling for cost in measured])
+    for label, measured in (("unclaimed", short), ("one node", one), ("three nodes", three)):
+        ratios = [
+            managed_cost.whole / bare_cost.whole for managed_cost, bare_cost in zip(measured, baseline, strict=True)
+        ]
+        show(f"http_poll / bare; {label}", ratios, "<= 1.3")
+    ratios = [managed_cost.polling / bare_cost.whole for managed_cost, bare_cost in zip(three, baseline, strict=True)]
+    show("http_poll / bare; three nodes, polling threads only", ratios)
     requests_per_s = options.pollers / options.interval
-    ratios = [(m.whole - i.whole / requests_per_s) / b.whole for m, i, b in zip(three, idle, floor, strict=True)]
-    show("http_poll / bare; three nodes, less what they take idle", ratios)
+    ratios = [(m.whole - i.whole / requests_per_s) / b.whole for m, i, b in zip(three, idle, baseline, strict=True)]
+    show("http_poll / bare; three nodes, minus idle CPU time", ratios)
     return 0
 
 
-COLUMNS = ("aim", "least", "median", "most")
+COLUMNS = ("target", "min", "median", "max")
 
 
 def child(role: str, *arguments: str) -> None:
@@ -250,7 +250,7 @@ def child(role: str, *arguments: str) -> None:
     if role == "bare":
         asyncio.run(bare(port, pollers, interval_s))
     else:
-        asyncio.run(ours(port, pollers, interval_s, list(arguments[3:])))
+        asyncio.run(managed(port, pollers, interval_s, list(arguments[3:])))
 
 
 if __name__ == "__main__":

@@ -9,7 +9,7 @@ Measures the CPU time per event of an http_stream resource, next to a bare aioht
 
 Each event has an ID and 100 bytes of JSON, in an HTTP chunk of its own. Both clients decode the JSON, keep the ID and
 await a callback. pydrm is a whole node, a cluster of one in memory, so its renewals and checkpoints are included. The
-clients take turns, each in a new process. The exit code is 1 if a ratio of the medians exceeds the target.
+clients alternate, each in a new process. The exit code is 1 if a ratio of the medians exceeds the target.
 """
 
 from __future__ import annotations
@@ -41,16 +41,16 @@ class Meter:
         self.done = asyncio.Event()
         self._count = count
         self._seen = -WARM_UP
-        self._begun_s = 0.0
+        self._started_s = 0.0
 
     async def on_event(self, event: object) -> None:
         self._seen += 1
         if self._is_live:
             os.write(1, b" ")
         if self._seen == 0:
-            self._begun_s = time.process_time()
+            self._started_s = time.process_time()
         elif self._seen == self._count:
-            print((time.process_time() - self._begun_s) / self._count * 1e6, flush=True)
+            print((time.process_time() - self._started_s) / self._count * 1e6, flush=True)
             self.done.set()
 
 
@@ -118,9 +118,9 @@ def main() -> int:
         rounds = [
             [measure(client, count, is_live=name == "live") for client in CLIENTS] for _ in range(arguments.rounds)
         ]
-        floor, ours = map(statistics.median, zip(*rounds, strict=True))
-        ratios.append(ours / floor)
-        print(f"{name:8} aiohttp {floor:6.1f} µs   pydrm {ours:6.1f} µs   ratio {ours / floor:.2f}", flush=True)
+        bare_us, pydrm_us = map(statistics.median, zip(*rounds, strict=True))
+        ratios.append(pydrm_us / bare_us)
+        print(f"{name:8} aiohttp {bare_us:6.1f} µs   pydrm {pydrm_us:6.1f} µs   ratio {ratios[-1]:.2f}", flush=True)
     return int(max(ratios) > TARGET)
 
 

@@ -25,20 +25,20 @@ from peers.trial import Trial, burning
 
 from pydrm.testing.diary import Diary
 
-NAP_S = 0.1
+SLEEP_S = 0.1
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description="How short a lease may be before living nodes lose theirs.")
+    parser = argparse.ArgumentParser(description="Find the shortest lease that healthy nodes can keep.")
     parser.add_argument("--ttl", type=float, nargs="+", default=[0.5, 1.0, 1.5, 2.0], metavar="SECONDS")
-    parser.add_argument("--resources", type=int, nargs="+", default=[1000], metavar="N", help="of a cluster")
+    parser.add_argument("--resources", type=int, nargs="+", default=[1000], metavar="N", help="per cluster")
     parser.add_argument("--minutes", type=float, default=60.0, metavar="N")
     parser.add_argument("--burn", type=int, default=2, metavar="N", help="run N busy processes in the background")
     options = parser.parse_args()
     # Unwind the stack, so that the child processes are stopped.
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda number, frame: sys.exit(128 + number))
-    print(f"3 nodes for each row, {options.burn} busy processes beside")
+    print(f"3 nodes for each row, {options.burn} busy background processes")
     print(f"{os.cpu_count()} cores, {platform.machine()}, {platform.system()}, Python {platform.python_version()}")
     with ExitStack() as stack:
         trials: dict[tuple[int, float], Trial] = {}
@@ -48,7 +48,7 @@ def main() -> int:
             if trial.start().took_s is not None:
                 trials[resources, ttl_s] = trial
             else:
-                print(f"lease_ttl {ttl_s:g}: never were all {resources} resources held, so it is left out\n")
+                print(f"lease_ttl {ttl_s:g}: skipped, because not all {resources} resources were opened\n")
                 print(trial.log_tails(), file=sys.stderr, flush=True)
                 trial.__exit__()
         if not trials:
@@ -59,35 +59,35 @@ def main() -> int:
 
 
 def watch(trials: dict[tuple[int, float], Trial], minutes: float) -> None:
-    """Print a line for each cluster now and then, the last ones after *minutes*."""
+    """Print a row for each cluster periodically, for *minutes*."""
     began_s = time.monotonic()
     steps = max(1, round(minutes / 10))
     stall_s = 0.0
     for step in range(1, steps + 1):
         stall_s = max(stall_s, sleep_until(began_s + minutes * 60 * step / steps))
-        print(f"\nafter {minutes * step / steps:g} minutes; the machine stood still for {stall_s:.2f} s at most\n")
+        print(f"\nafter {minutes * step / steps:g} minutes; the machine stalled for {stall_s:.2f} s at most\n")
         print("| resources | lease_ttl | leases lost | longest gap |\n|---|---|---|---|")
         for (number, ttl_s), trial in trials.items():
-            diary = trial.diary()
-            resources = {stay.resource for stay in diary.stays()}
-            gap_s = max((gap.seconds for gap in diary.gaps(resources, began_s)), default=0.0)
-            print(f"| {number} | {ttl_s:g} s | {lost(diary, began_s)} | {gap_s:.2f} s |", flush=True)
+            connection_log = trial.diary()
+            resources = {session.resource for session in connection_log.stays()}
+            gap_s = max((gap.seconds for gap in connection_log.gaps(resources, began_s)), default=0.0)
+            print(f"| {number} | {ttl_s:g} s | {lost(connection_log, began_s)} | {gap_s:.2f} s |", flush=True)
 
 
 def sleep_until(end_s: float) -> float:
     """Return this process's longest wakeup delay. No lease survives a stall of the whole machine."""
     late_s = 0.0
     while (now_s := time.monotonic()) < end_s:
-        time.sleep(NAP_S)
-        late_s = max(late_s, time.monotonic() - now_s - NAP_S)
+        time.sleep(SLEEP_S)
+        late_s = max(late_s, time.monotonic() - now_s - SLEEP_S)
     return late_s
 
 
-def lost(diary: Diary, since_s: float) -> int:
+def lost(connection_log: Diary, since_s: float) -> int:
     """Count how often a node lost all its resources."""
     steps = sorted(
-        [(stay.from_s, 1, stay.node) for stay in diary.stays()]
-        + [(stay.until_s, -1, stay.node) for stay in diary.stays() if not stay.lasts]
+        [(session.from_s, 1, session.node) for session in connection_log.stays()]
+        + [(session.until_s, -1, session.node) for session in connection_log.stays() if not session.lasts]
     )
     loads: dict[str, int] = {}
     count = 0

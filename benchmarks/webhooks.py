@@ -1,9 +1,8 @@
 """
-Measures how many webhooks three nodes deliver, and how soon: `python benchmarks/webhooks.py`.
+Measures the webhook throughput and latency of three nodes: `python benchmarks/webhooks.py`.
 
-There are three processes with their event stores on disk, and a receiver in a fourth that does next to nothing. The
-floor is the same number of bare POSTs by aiohttp from one process. All share this machine's cores; the output has their
-number.
+Three processes keep their event stores on disk, and a fourth runs a minimal receiver. The baseline is the same number
+of bare aiohttp POSTs from one process. All processes share this machine's cores.
 
     throughput   events published at one node, each for several webhooks; from the first publication until all
                  deliveries are made and committed
@@ -42,7 +41,7 @@ def main() -> None:
     options = parser.parse_args()
     if options.part:
         part, *arguments = options.part
-        asyncio.run({"receiver": receiver, "node": node, "floor": floor}[part](*arguments))
+        asyncio.run({"receiver": receiver, "node": node, "baseline": baseline}[part](*arguments))
         return
     with tempfile.TemporaryDirectory(dir=options.directory) as directory:
         asyncio.run(measure(options, directory))
@@ -50,22 +49,22 @@ def main() -> None:
 
 
 async def measure(options: argparse.Namespace, directory: str) -> None:
-    print(f"{os.cpu_count()} cores, load {os.getloadavg()[0]:.1f} before it began")
+    print(f"{os.cpu_count()} cores, load {os.getloadavg()[0]:.1f} at the start")
     with Ports() as ports:
         addresses = [f"127.0.0.1:{ports.reserve()}" for _ in NAMES]
         served = await child("receiver")
         url = await line(served)
         count = options.events * WEBHOOKS
-        bare = await child("floor", url, str(count))
-        print(f"floor: {count} bare POSTs by aiohttp from one process: {float(await line(bare)):.0f}/s")
+        bare = await child("baseline", url, str(count))
+        print(f"baseline: {count} bare POSTs by aiohttp from one process: {float(await line(bare)):.0f}/s")
         nodes = [
             await child(
                 "node", name, json.dumps(addresses), directory, url, str(options.events), str(options.latencies)
             )
             for name in NAMES
         ]
-        for what in ("throughput", "latency"):
-            print(f"{what}: {await line(nodes[0])}")
+        for label in ("throughput", "latency"):
+            print(f"{label}: {await line(nodes[0])}")
         for process in (*nodes, served, bare):
             if process.returncode is None:
                 process.kill()  # the last node would wait for quorum to hand over
@@ -80,17 +79,17 @@ async def child(*arguments: str) -> asyncio.subprocess.Process:
 
 async def line(process: asyncio.subprocess.Process) -> str:
     assert process.stdout is not None
-    said = (await process.stdout.readline()).decode().strip()
-    if not said:
-        raise SystemExit("a part of the benchmark failed")
-    return said
+    output = (await process.stdout.readline()).decode().strip()
+    if not output:
+        raise SystemExit("a child process failed")
+    return output
 
 
 # --- the receiver -----------------------------------------------------------------------------------------------------
 
 
 class Connection(asyncio.Protocol):
-    """The smallest HTTP server: reads whole requests, and answers each with 204, or with the times of all so far."""
+    """A minimal HTTP server. It responds with 204, or with the arrival times of all requests so far."""
 
     times: ClassVar[list[float]] = []
 
@@ -121,7 +120,7 @@ async def receiver() -> None:
     await server.serve_forever()
 
 
-async def floor(url: str, count: str) -> None:
+async def baseline(url: str, count: str) -> None:
     import aiohttp
 
     async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=CONCURRENCY)) as session:
@@ -241,7 +240,7 @@ def steps() -> None:
     print(f"step: one event for {events.FANOUT_MAX} webhooks: {statistics.median(fan_out):.1f} ms")
     few = names[500 - 100 : 500]
     held = sum(len(state.event_store.of(name)) for name in few)
-    print(f"step: the end of {len(few)} webhooks with {held} deliveries: {timed(RemoveResources(tuple(few))):.1f} ms")
+    print(f"step: removing {len(few)} webhooks with {held} deliveries: {timed(RemoveResources(tuple(few))):.1f} ms")
 
 
 if __name__ == "__main__":

@@ -1,18 +1,18 @@
 """
-Measures a websocket resource, beside a connection of bare `websockets` with the same options.
+Compares a websocket resource with a bare `websockets` connection that has the same options.
 
     python benchmarks/websocket.py [--rounds 3] [--only NAME ...]    (with pydrm installed)
 
     memory      resident memory for each idle connection
-    cpu         the client's CPU time for each message of 100 bytes, including the callback
-    def         the same with a plain `def` callback, beside bare `websockets` with a thread pool
+    cpu         the client's CPU time per message of 100 bytes, including the callback
+    def         the same with a plain `def` callback, compared with bare `websockets` with a thread pool
     opening     connections per second that a client opens, from the call to the last one's handshake
     opening_cpu the client's CPU time for that
 
-The floor and pydrm take turns, each in a new process. The server is another process, and all share this machine's
-cores: if it has few, look at CPU times rather than at rates. pydrm is a whole node, a cluster of one in memory, and its
-renewals, reports and commits are in the figures; it runs once more with picows if that is installed. The floor opens 64
-connections at the same time. All ping equally often, and have equal queues.
+The baseline and pydrm alternate, each in a new process. The server is another process on the same machine, so with few
+cores, compare CPU times rather than rates. pydrm runs as a single in-memory node, including its renewals, reports and
+commits, and again with picows if that is installed. The baseline opens 64 connections concurrently. All clients use the
+same ping interval and queue size.
 """
 
 from __future__ import annotations
@@ -34,9 +34,9 @@ from collections.abc import Callable, Iterator
 from websocket import client, server
 
 CHILD = "--child"
-KINDS = {"bare": "websockets", "ours": "pydrm", "fast": "pydrm, picows"}
+KINDS = {"bare": "websockets", "managed": "pydrm", "fast": "pydrm, picows"}
 IDLE = 2_000
-TALKING = 100
+ACTIVE = 100
 MESSAGES = 2_000
 OPENING = 5_000
 
@@ -49,18 +49,18 @@ class Process:
             [sys.executable, __file__, CHILD, *arguments], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )
 
-    def takes_along(self, other: Process) -> None:
-        """End *other* as soon as this process has ended, so that no process waits for lines that will not come."""
+    def stop_on_exit(self, other: Process) -> None:
+        """Stop *other* when this process exits, so that nothing waits forever for its output."""
         threading.Thread(target=lambda: (self._process.wait(), other._process.kill()), daemon=True).start()
 
     def read(self) -> str:
         assert self._process.stdout is not None
         line = self._process.stdout.readline()
         if not line:
-            raise SystemExit("a child ended before its time")
+            raise SystemExit("a child process exited early")
         return line.strip()
 
-    def tell(self, line: object) -> None:
+    def send(self, line: object) -> None:
         assert self._process.stdin is not None
         self._process.stdin.write(f"{line}\n")
         self._process.stdin.flush()
@@ -75,74 +75,76 @@ class Process:
 
 
 @contextlib.contextmanager
-def opened(which: str, count: int) -> Iterator[tuple[dict[str, float], Process, Process]]:
+def opened(variant: str, count: int) -> Iterator[tuple[dict[str, float], Process, Process]]:
     """Open *count* connections; return their cost for the client, the client, and the server."""
     third_party = Process("server", str(count))
     try:
-        user = Process("client", which, f"ws://127.0.0.1:{third_party.read()}", str(count))
-        user.takes_along(third_party)
+        client = Process("client", variant, f"ws://127.0.0.1:{third_party.read()}", str(count))
+        client.stop_on_exit(third_party)
         try:
-            came_at_s = float(third_party.read())
-            user.tell("how do you do?")
-            said = json.loads(user.read())
-            took = {name: said["open"][name] - said["began"][name] for name in ("rss_bytes", "cpu_s")}
-            yield {**took, "wall_s": came_at_s - said["began"]["at_s"]}, user, third_party
+            connected_at_s = float(third_party.read())
+            client.send("report")
+            report = json.loads(client.read())
+            took = {name: report["open"][name] - report["began"][name] for name in ("rss_bytes", "cpu_s")}
+            yield {**took, "wall_s": connected_at_s - report["began"]["at_s"]}, client, third_party
         finally:
-            user.end()
+            client.end()
     finally:
         third_party.end()
 
 
-def memory(which: str) -> float:
-    with opened(which, IDLE) as (took, _, _):
+def memory(variant: str) -> float:
+    with opened(variant, IDLE) as (took, _, _):
         return took["rss_bytes"] / IDLE / 1024
 
 
-def cpu(which: str, messages: int = MESSAGES) -> float:
-    with opened(which, TALKING) as (_, user, third_party):
+def cpu(variant: str, messages: int = MESSAGES) -> float:
+    with opened(variant, ACTIVE) as (_, client, third_party):
         # Once to warm up: first imports and allocations do not count.
         for count in (messages // 10, messages):
-            user.tell(count * TALKING)
-            third_party.tell(count)
-            said = json.loads(user.read())
-        return float(said["cpu_s"]) / (messages * TALKING) * 1e6
+            client.send(count * ACTIVE)
+            third_party.send(count)
+            report = json.loads(client.read())
+        return float(report["cpu_s"]) / (messages * ACTIVE) * 1e6
 
 
-def blocking_cpu(which: str) -> float:
-    return cpu(f"{which}-def", MESSAGES // 5)
+def blocking_cpu(variant: str) -> float:
+    return cpu(f"{variant}-def", MESSAGES // 5)
 
 
-def opening(which: str) -> float:
-    with opened(which, OPENING) as (took, _, _):
+def opening(variant: str) -> float:
+    with opened(variant, OPENING) as (took, _, _):
         return OPENING / took["wall_s"]
 
 
-def opening_cpu(which: str) -> float:
-    with opened(which, OPENING) as (took, _, _):
+def opening_cpu(variant: str) -> float:
+    with opened(variant, OPENING) as (took, _, _):
         return took["cpu_s"] / OPENING * 1e6
 
 
 FIGURES: dict[str, tuple[Callable[[str], float], str, str]] = {
-    "memory": (memory, f"{IDLE:,} idle connections: memory for each", "KiB"),
-    "cpu": (cpu, f"{TALKING} connections: CPU time for each message", "us"),
-    "def": (blocking_cpu, f"{TALKING} connections: CPU time for each message to a plain `def`", "us"),
+    "memory": (memory, f"{IDLE:,} idle connections: memory per connection", "KiB"),
+    "cpu": (cpu, f"{ACTIVE} connections: CPU time per message", "us"),
+    "def": (blocking_cpu, f"{ACTIVE} connections: CPU time per message to a plain `def`", "us"),
     "opening": (opening, f"{OPENING:,} connections opened", "/s"),
-    "opening_cpu": (opening_cpu, f"{OPENING:,} connections opened: CPU time for each", "us"),
+    "opening_cpu": (opening_cpu, f"{OPENING:,} connections opened: CPU time per connection", "us"),
 }
 
 
 def show(name: str, rounds: int) -> None:
-    figure, what, unit = FIGURES[name]
-    kinds = [which for which in KINDS if which != "fast" or importlib.util.find_spec("picows") is not None]
-    taken: dict[str, list[float]] = {which: [] for which in kinds}
+    figure, label, unit = FIGURES[name]
+    kinds = [variant for variant in KINDS if variant != "fast" or importlib.util.find_spec("picows") is not None]
+    results: dict[str, list[float]] = {variant: [] for variant in kinds}
     for _ in range(rounds):
-        for which in kinds:
-            taken[which].append(figure(which))
-    print(what)
-    for which, values in taken.items():
-        line = f"  {KINDS[which]:14}{statistics.median(values):10.1f} {unit:4} ({min(values):.1f} to {max(values):.1f})"
-        if which != "bare":
-            ratios = [mine / floor for floor, mine in zip(taken["bare"], values, strict=True)]
+        for variant in kinds:
+            results[variant].append(figure(variant))
+    print(label)
+    for variant, values in results.items():
+        line = (
+            f"  {KINDS[variant]:14}{statistics.median(values):10.1f} {unit:4} ({min(values):.1f} to {max(values):.1f})"
+        )
+        if variant != "bare":
+            ratios = [value / baseline for baseline, value in zip(results["bare"], values, strict=True)]
             line = f"{line:50} x {statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
         print(line, flush=True)
 
@@ -150,7 +152,7 @@ def show(name: str, rounds: int) -> None:
 def main() -> int:
     if sys.argv[1:2] == [CHILD]:
         return server.main() if sys.argv[2] == "server" else client.main()
-    parser = argparse.ArgumentParser(description="What a websocket resource costs.")
+    parser = argparse.ArgumentParser(description="Measure the overhead of a websocket resource.")
     parser.add_argument("--rounds", type=int, default=3, metavar="N", help="the number of measurements")
     parser.add_argument("--only", nargs="+", choices=FIGURES, default=list(FIGURES), metavar="NAME")
     options = parser.parse_args()

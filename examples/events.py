@@ -1,7 +1,7 @@
 """
 Reads server-sent events on one node of the cluster, and resumes where the previous connection ended.
 
-    python examples/events.py                                 a cluster of one, with a built-in demo server
+    python examples/events.py                                 a single node, with a built-in demo server
     python examples/events.py --url https://... --events 0    any event stream, until Ctrl-C
 """
 
@@ -16,7 +16,7 @@ from pydrm import HttpStream, ResourceManager, StreamEvent
 
 
 async def orders(request: web.Request) -> web.StreamResponse:
-    """Stand in for the third party: send the next two orders, then end the response."""
+    """A fake third party: send the next two orders, then end the response."""
     last = int(request.headers.get("Last-Event-ID", 0))
     response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
     await response.prepare(request)
@@ -57,6 +57,6 @@ async def main(url: str | None, count: int) -> None:
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description="Print the events of a managed HTTP stream.")
     parser.add_argument("--url", help="the stream; default: a demo server")
-    parser.add_argument("--events", type=int, default=6, help="how many; 0 continues until Ctrl-C")
+    parser.add_argument("--events", type=int, default=6, help="number of events; 0 continues until Ctrl-C")
     arguments = parser.parse_args()
     asyncio.run(main(arguments.url, arguments.events))

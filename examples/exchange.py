@@ -1,11 +1,11 @@
 """
-The account of a trader at an exchange: one connection in the whole cluster, and all that exchanges ask of it.
+A trading account at an exchange, with one connection in the whole cluster.
 
     python examples/exchange.py
 
-starts an exchange and three nodes. The exchange wants a listen key that has to be renewed, and a signed login. It sends
-a snapshot of thousands of messages at once, says 429, and ends listen keys. Meanwhile the node that is connected is
-killed. `set_up` is all that an app needs for that.
+This starts a fake exchange and three nodes. The exchange requires a signed login and a listen key that must be renewed.
+It sends a snapshot of thousands of messages, responds with 429, and expires listen keys. Meanwhile the connected node
+is killed. `set_up` has all the code that an app needs to handle this.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from pydrm.testing.ports import Ports
 SECRET = b"the secret of the account"
 ORDERS = 3000
 
-# How long a listen key is good for, unless it is renewed.
+# A listen key expires after this long, unless it is renewed.
 KEY_S = 5.0
 
 
@@ -44,7 +44,7 @@ def set_up(drm: ResourceManager, exchange: str) -> None:
     """Register the functions for the account at *exchange*, host:port."""
     orders: dict[int, str] = {}
 
-    async def ask(method: str, path: str) -> str:
+    async def call_api(method: str, path: str) -> str:
         timeout = aiohttp.ClientTimeout(KEY_S)
         # An exception without an origin would count as the app's.
         try:
@@ -59,13 +59,13 @@ def set_up(drm: ResourceManager, exchange: str) -> None:
     async def renew(key: str) -> None:
         while True:
             await asyncio.sleep(KEY_S / 10)
-            await ask("PUT", f"/keys/{key}")
+            await call_api("PUT", f"/keys/{key}")
 
     @drm.on_connect("account")
     async def account(connect: Connect) -> AsyncIterator[None]:
-        # Nothing of the last connection arrives any more, and this one begins with a snapshot.
+        # The previous connection delivers no more messages, and the new one starts with a snapshot.
         orders.clear()
-        key = await ask("POST", "/keys")
+        key = await call_api("POST", "/keys")
         connect.url = f"ws://{exchange}/streams/{key}"
         now = time.time()
         connect.subscribe = {"op": "login", "client": connect.hold.node, "time": now, "signature": signature(now)}
@@ -109,22 +109,22 @@ async def run_node(name: str, peers: dict[str, str], exchange: str, directory: s
 
 class Exchange:
     """
-    Stands in for the third party.
+    A fake third party.
 
     Attributes:
-        ready: The client, its number of orders and its token, each time that one has read its snapshot.
-        complaints: What the clients did wrong.
+        ready: The client, its number of orders and its fencing token, each time a client has read its snapshot.
+        violations: The clients' protocol violations.
     """
 
     def __init__(self) -> None:
         self.ready: asyncio.Queue[tuple[str, int, int]] = asyncio.Queue()
-        self.complaints: list[str] = []
+        self.violations: list[str] = []
         self._numbers = itertools.count(1)
         self._renewed: dict[str, float] = {}
         self._renewal = asyncio.Event()
         self._signatures: set[str] = set()
         self._account = asyncio.Lock()
-        self._quiet_until: float | None = None
+        self._rate_limited_until: float | None = None
 
     def app(self) -> web.Application:
         app = web.Application()
@@ -145,18 +145,18 @@ class Exchange:
 
     async def _stream(self, request: web.Request) -> web.StreamResponse:
         now, key = time.monotonic(), request.match_info["key"]
-        if self._quiet_until is None:
-            self._quiet_until = now + 1
+        if self._rate_limited_until is None:
+            self._rate_limited_until = now + 1
             return web.Response(status=429, headers={"Retry-After": "1"})
-        if now < self._quiet_until:
-            self._complain("a client came back too soon after 429")
+        if now < self._rate_limited_until:
+            self._record_violation("a client retried too soon after 429")
         if now - self._renewed.get(key, 0) > KEY_S:
-            self._complain("a client came with an old listen key")
+            self._record_violation("a client used an expired listen key")
         try:
-            # The last client has closed its connection, but this exchange may not have read that yet.
+            # The previous client has closed its connection, but this exchange may not have read that yet.
             await asyncio.wait_for(self._account.acquire(), timeout=5)
         except TimeoutError:
-            self._complain("a second client connected")
+            self._record_violation("a second client connected")
             return web.Response(status=409)
         socket = web.WebSocketResponse(autoclose=False)
         try:
@@ -173,16 +173,16 @@ class Exchange:
     async def _serve(self, socket: web.WebSocketResponse) -> None:
         login = await socket.receive_json()
         if login["signature"] != signature(login["time"]) or login["signature"] in self._signatures:
-            self._complain("a login was signed wrongly, or used twice")
+            self._record_violation("a login had an invalid or reused signature")
         self._signatures.add(login["signature"])
         for number in range(ORDERS):
             await socket.send_json({"order": number, "state": "open"})
         await socket.send_json({"event": "end of snapshot"})
-        answer = await socket.receive_json()
-        await self.ready.put((login["client"], answer["orders"], answer["token"]))
+        ready = await socket.receive_json()
+        await self.ready.put((login["client"], ready["orders"], ready["token"]))
         await socket.send_str("Ping")
         if await socket.receive_str() != "Pong":
-            self._complain("a client did not answer a ping")
+            self._record_violation("a client did not answer a ping")
         self._renewal.clear()
         await self._renewal.wait()
         # Twice, as exchanges do, and the connection stays open.
@@ -190,13 +190,13 @@ class Exchange:
             await socket.send_json({"event": "key expired"})
         await socket.receive()
 
-    def _complain(self, complaint: str) -> None:
-        self.complaints.append(complaint)
+    def _record_violation(self, violation: str) -> None:
+        self.violations.append(violation)
 
 
 async def main() -> None:
     exchange = Exchange()
-    # At the end it waits for a client that is gone.
+    # Don't wait at shutdown for the handlers of disconnected clients.
     runner = web.AppRunner(exchange.app(), shutdown_timeout=0.1)
     await runner.setup()
     with tempfile.TemporaryDirectory() as directory, Ports() as ports:
@@ -221,7 +221,7 @@ async def main() -> None:
         for node in nodes.values():
             await node.wait()
     await runner.cleanup()
-    print(f"the exchange complains about {exchange.complaints or 'nothing'}", flush=True)
+    print(f"protocol violations: {exchange.violations or 'none'}", flush=True)
 
 
 if __name__ == "__main__":

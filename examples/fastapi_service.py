@@ -1,16 +1,16 @@
 """
-A web service that follows prices: one connection for each symbol, whatever the number of its replicas and workers.
+A web service that follows prices: one connection for each symbol, however many replicas and web workers it has.
 
     uvicorn --app-dir examples fastapi_service:app --workers 2
     curl -X POST localhost:8000/symbols/btc      one worker opens a connection, and keeps it
-    curl localhost:8000/symbols                  who holds what, and the newest prices
+    curl localhost:8000/symbols                  the holders and the latest prices
     curl localhost:8000/drm/metrics              and /drm/livez, /drm/readyz
 
-http://localhost:8000/docs has all requests to try. With PYDRM_ADMIN=8001 in the environment of the server, `pydrm top`
-and the page at http://localhost:8001 show what the cluster does.
+http://localhost:8000/docs lists all the routes. With PYDRM_ADMIN=8001 in the environment of the server, `pydrm top`
+and the page at http://localhost:8001 show the cluster's state.
 
 This is a cluster of one node. With PYDRM_NODE, PYDRM_PEERS and the other settings of docs/configuration.md, each
-replica is a node of one cluster, and takes over what another one held.
+replica is a node of one cluster, and takes over the connections of a replica that fails.
 """
 
 from __future__ import annotations
@@ -38,10 +38,10 @@ from pydrm import (
     event_id,
 )
 
-# Otherwise nobody sees which worker is the node, and who took over what.
+# At INFO, pydrm logs which web worker runs the node, and each failover.
 logging.basicConfig(level=logging.INFO)
 
-# This service has an exchange of its own, further below, so that there is something to see.
+# By default, connect to the fake exchange at the end of this file.
 EXCHANGE = os.environ.get("EXCHANGE", "ws://127.0.0.1:8000/exchange/{id}")
 PRICES = os.environ.get("PRICES", "prices.db")
 
@@ -50,7 +50,7 @@ drm = ResourceManager.load(cluster="prices", node=os.environ.get("PYDRM_NODE", "
 
 
 def prices() -> sqlite3.Connection:
-    """Open the prices. They are in a file, because the callback runs in one worker, and any worker is asked."""
+    """Open the price database. The callback runs in one web worker, but any worker may serve a request."""
     database = sqlite3.connect(PRICES)
     database.execute("create table if not exists prices (symbol text primary key, price integer, token integer)")
     return database
@@ -61,7 +61,7 @@ def prices() -> sqlite3.Connection:
 async def on_price(message: Message) -> None:
     symbol, price = message.resource.id, message.data["price"]
     with closing(prices()) as database, database:
-        # The token keeps out a former holder that was frozen, and goes on after another one has taken over.
+        # The fencing token rejects late writes from a previous holder that was frozen.
         database.execute(
             "insert into prices values (?, ?, ?) on conflict (symbol) do update "
             "set price = excluded.price, token = excluded.token where excluded.token >= token",
@@ -85,15 +85,15 @@ app.mount("/drm", drm.probes())
 
 
 @app.exception_handler(DrmError)
-async def refuse(request: Request, error: DrmError) -> JSONResponse:
-    """Answer what the cluster refuses with a status that tells the client what to do."""
+async def handle_error(request: Request, error: DrmError) -> JSONResponse:
+    """Map pydrm's exceptions to HTTP statuses."""
     match error:
         case ConfigurationError():
             status = 422  # correct the request
         case ClusterRefused():
             status = 404 if error.reason == "not-found" else 409
         case Unavailable():
-            status = 503  # ask again
+            status = 503  # retry
         case _:
             status = 500
     return JSONResponse({"detail": str(error)}, status_code=status)
@@ -106,26 +106,26 @@ async def follow(symbol: str) -> dict[str, str | None]:
 
 
 @app.delete("/symbols/{symbol}")
-async def forget(symbol: str) -> dict[str, list[str]]:
+async def unfollow(symbol: str) -> dict[str, list[str]]:
     return {"removed": await drm.remove(symbol)}
 
 
 @app.put("/symbols/{symbol}/step")
 async def set_step(symbol: str, step: int) -> dict[str, str]:
-    """Have the exchange raise the price by *step*. The holder sends it, whichever replica is asked."""
+    """Have the exchange raise the price by *step*. The holder sends it, whichever replica is called."""
     return {"sent_by": (await drm.send(symbol, json.dumps({"step": step}))).node}
 
 
 @app.get("/symbols")
 async def symbols() -> list[dict[str, object]]:
     with closing(prices()) as database:
-        newest = dict(database.execute("select symbol, price from prices"))
-    return [{**row, "price": newest.get(row["id"])} for row in drm.resources()]
+        latest = dict(database.execute("select symbol, price from prices"))
+    return [{**row, "price": latest.get(row["id"])} for row in drm.resources()]
 
 
 @app.get("/stream")
 async def stream() -> StreamingResponse:
-    """Send the prices for as long as the client stays. When this process stops, its node does not wait for that."""
+    """Stream the prices until the client disconnects. An open stream doesn't delay the handover at shutdown."""
 
     async def events() -> AsyncIterator[str]:
         while True:
@@ -137,7 +137,7 @@ async def stream() -> StreamingResponse:
 
 @app.websocket("/exchange/{symbol}")
 async def exchange(connection: WebSocket, symbol: str) -> None:
-    """Stand in for the third party: send a price ten times a second, and heed the step that the client asks for."""
+    """A fake third party: send a price ten times a second, raising it by the step that the client sets."""
     await connection.accept()
     price, step = 100, 1
 

@@ -1,11 +1,11 @@
 """
-Six websockets that a web server lists, held by one node, until a second one takes its share.
+One node holds six websockets that a web server lists. When a second node joins, they are rebalanced.
 
     python examples/first_manager.py     in one terminal: the server, and a node that holds all six
     python examples/second_manager.py    in another one: a node that takes three of them over
 
-Both print the resources that they hold, each time these change. Stop the second one with Ctrl-C, or kill it: the first
-one holds all six again.
+Both print their resources after each change. If you stop or kill the second node, the first holds all six again. The
+first node is the only voter, so this cluster cannot survive its failure; cluster.py starts one that can.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from pydrm import HttpSource, Message, ResourceManager
 NAMES = ("one", "two", "three", "four", "five", "six")
 
 
-async def listed(request: web.Request) -> web.Response:
+async def list_resources(request: web.Request) -> web.Response:
     """List the resources. Each has an id and the url of its websocket."""
     url = f"ws://{request.host}/updates"
     return web.json_response({"data": [{"id": name, "url": f"{url}/{name}"} for name in NAMES]})
@@ -45,7 +45,7 @@ async def updates(request: web.Request) -> web.WebSocketResponse:
 
 async def serve(port: int) -> web.AppRunner:
     app = web.Application()
-    app.add_routes([web.get("/resources", listed), web.get("/updates/{name}", updates)])
+    app.add_routes([web.get("/resources", list_resources), web.get("/updates/{name}", updates)])
     runner = web.AppRunner(app, access_log=None, shutdown_timeout=1)
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", port).start()
@@ -53,7 +53,7 @@ async def serve(port: int) -> web.AppRunner:
 
 
 async def print_held(drm: ResourceManager, node: str) -> None:
-    """Print the resources that *node* holds, each time these change."""
+    """Print the resources that *node* holds, whenever they change."""
     before = None
     while True:
         held = [row["id"] for row in drm.resources() if row["holder"] == node and row["kind"] == "websocket"]
@@ -69,7 +69,7 @@ async def main(port: int, web_port: int) -> None:
     drm = ResourceManager(cluster="six", node="first", bind=address, peers={"first": address})
 
     @drm.on_message("updates", on_error="retry")
-    async def on_update(message: Message) -> None: ...  # here is the place for your code
+    async def on_update(message: Message) -> None: ...  # your code goes here
 
     async with drm:
         resources = f"http://127.0.0.1:{web_port}/resources"
@@ -82,7 +82,7 @@ async def main(port: int, web_port: int) -> None:
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description="Hold six websockets that a web server lists.")
-    parser.add_argument("--port", type=int, default=7201, help="for other nodes")
-    parser.add_argument("--web-port", type=int, default=9201, help="of the web server")
+    parser.add_argument("--port", type=int, default=7201, help="the port for other nodes")
+    parser.add_argument("--web-port", type=int, default=9201, help="the web server's port")
     arguments = parser.parse_args()
     asyncio.run(main(arguments.port, arguments.web_port))

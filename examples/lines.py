@@ -1,5 +1,5 @@
 """
-A kind of your own: lines over plain TCP.
+A custom kind: lines over plain TCP.
 
     python examples/lines.py
 
@@ -23,7 +23,7 @@ async def hold_lines(hold: Hold, received: asyncio.Queue[str]) -> None:
     """Keep a connection to the resource's `host` and `port`, and put the lines that arrive into *received*."""
     connection = socket.socket()
     connection.setblocking(False)
-    # Before it connects: from here on pydrm can cut it, even if this loop is blocked when the lease ends.
+    # Guard it before connecting, so that pydrm can force-close it if the lease expires while this loop is blocked.
     hold.guard(connection)
     try:
         async with asyncio.timeout(TIMEOUT_S):
@@ -36,7 +36,7 @@ async def hold_lines(hold: Hold, received: asyncio.Queue[str]) -> None:
         writer.write(f"{hold.resource.id} {hold.token}\n".encode())
         while line := await read_line(reader):
             hold.ready()  # not earlier: the kernel of a server that hangs still accepts connections
-            # A line that arrived after the hold was over belongs to the next holder.
+            # A line that arrived after the hold ended belongs to the next holder.
             if hold.valid:
                 hold.note_message()
                 await received.put(line.decode().rstrip())
@@ -60,7 +60,7 @@ def register(drm: ResourceManager, received: asyncio.Queue[str]) -> None:
 
 
 async def greet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Stand in for the third party: send three lines to each client that names its resource."""
+    """A fake third party: send three lines to each client that names its resource."""
     name, token = (await reader.readline()).decode().split()
     for number in (1, 2, 3):
         writer.write(f"line {number} of {name} for token {token}\n".encode())

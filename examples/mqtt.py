@@ -1,15 +1,15 @@
 """
-A kind of your own: an MQTT subscription, held by one node of the cluster.
+A custom kind: an MQTT subscription, held by one node of the cluster.
 
     pip install aiomqtt
     python examples/mqtt.py --port 1883 --messages 3
 
-It needs a broker, such as Debian's package mosquitto, and prints what others publish there:
+It needs a broker, such as Debian's package mosquitto, and prints the messages published there:
 
     mosquitto_pub --port 1883 --topic sensors/attic --message 21
 
 Messages published with QoS 1 arrive at least once, also across failovers: the broker keeps the session while no node
-holds it, and resends what wasn't acknowledged. It also keeps the subscription, so use a new id for another topic.
+holds it, and resends unacknowledged messages. It also keeps the subscription, so use a new id for another topic.
 
 The connection is guarded, so pydrm can shut it down if the lease expires while the event loop is blocked.
 """
@@ -83,8 +83,8 @@ async def main(port: int, messages: int) -> None:
 
 
 if __name__ == "__main__":
-    parser = argparse.ArgumentParser(description="Print what arrives over a managed MQTT subscription.")
-    parser.add_argument("--port", type=int, default=1883, help="of the broker on this machine")
+    parser = argparse.ArgumentParser(description="Print the messages of a managed MQTT subscription.")
+    parser.add_argument("--port", type=int, default=1883, help="the local broker's port")
     parser.add_argument("--messages", type=int, default=3, help="how many to wait for")
     arguments = parser.parse_args()
     asyncio.run(main(arguments.port, arguments.messages))

@@ -1,10 +1,10 @@
 """
-A job that runs on one node only, night after night: a failover neither repeats a night nor skips one.
+A nightly job that runs on one node only. A failover neither repeats a run nor skips one.
 
     python examples/nightly.py --nights 4 --every 2      nights of two seconds, on three nodes in this process
 
-The checkpoint has the last night that is over, and the last that was begun. So the next holder knows after a crash that
-the job may have done some of its work, and can check. A job that fails or hangs is retried with exponential backoff.
+The checkpoint records the last night that finished and the last that started. After a crash, the next holder therefore
+knows that the job may be partly done. A job that fails or hangs is retried with exponential backoff.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from zoneinfo import ZoneInfo
 from pydrm import Hold, Resource, ResourceManager, Temporary
 from pydrm.testing.ports import Ports
 
-# Gets the number of the night, the node, and whether another run may have begun that night.
+# The arguments are the night's number, the node, and whether an earlier attempt may have started.
 Job = Callable[[int, str, bool], Awaitable[None]]
 
 DEFAULTS = {"every": 86_400, "at": 0, "timeout": 3600}
@@ -47,7 +47,7 @@ async def hold_nightly(hold: Hold, job: Job) -> None:
             "over": (datetime.fromtimestamp(time.time(), zone) - first) // period,
             "begun": 0,
         }
-        # Not the current night, but the one after the last: nights that were missed without a quorum are made up for.
+        # Continue after the last finished night, to catch up on any that were missed without a quorum.
         night = last["over"] + 1
         attempts = last.get("attempts", 1) if last["begun"] == night else 0
         if not attempts:
@@ -69,7 +69,7 @@ async def hold_nightly(hold: Hold, job: Job) -> None:
 async def main(nights: int, every_s: float) -> None:
     done: asyncio.Queue[tuple[int, str]] = asyncio.Queue()
 
-    async def job(night: int, node: str, again: bool) -> None:
+    async def job(night: int, node: str, is_retry: bool) -> None:
         await done.put((night, node))
 
     def node(name: str, peers: dict[str, str], directory: str) -> ResourceManager:
@@ -99,6 +99,6 @@ async def main(nights: int, every_s: float) -> None:
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description="A nightly job on three nodes, one of which leaves after the first.")
     parser.add_argument("--nights", type=int, default=4, help="how many to wait for")
-    parser.add_argument("--every", type=float, default=2.0, help="how many seconds a night is")
+    parser.add_argument("--every", type=float, default=2.0, help="the period in seconds")
     arguments = parser.parse_args()
     asyncio.run(main(arguments.nights, arguments.every))

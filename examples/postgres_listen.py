@@ -1,15 +1,15 @@
 """
-A kind of your own: LISTEN on a PostgreSQL channel, by one node of the cluster.
+A custom kind: LISTEN on a PostgreSQL channel, by one node of the cluster.
 
     pip install "psycopg[binary]>=3.2.4"
     python examples/postgres_listen.py --dsn "host=/run/postgresql dbname=postgres" --notifications 3
 
-It prints what others notify:
+It prints each notification:
 
     psql --dbname postgres --command "NOTIFY orders, 'seven'"
 
-PostgreSQL does not keep notifications: what is sent while no node listens is lost. So let a notification mean only
-"there is something new", and look for new rows whenever a hold begins, which includes each move.
+PostgreSQL doesn't store notifications, so they are lost while no node listens. Treat one only as a signal to query for
+new rows, and also query whenever a hold starts, such as after a move.
 """
 
 from __future__ import annotations
@@ -35,10 +35,10 @@ async def hold_listen(hold: Hold, received: asyncio.Queue[str]) -> None:
         async with asyncio.timeout(TIMEOUT_S):
             connection = await psycopg.AsyncConnection.connect(str(hold.resource["dsn"]), autocommit=True)
         try:
-            # From here on pydrm can cut the connection. libpq owns the other descriptor of this socket.
-            with socket.socket(fileno=os.dup(connection.fileno())) as same:
-                hold.guard(same)
-                await listen(connection, same, hold.resource.id)
+            # From here on pydrm can force-close the connection. libpq owns the other descriptor of this socket.
+            with socket.socket(fileno=os.dup(connection.fileno())) as duplicate:
+                hold.guard(duplicate)
+                await listen(connection, duplicate, hold.resource.id)
                 # Not earlier: notifications arrive from here on.
                 hold.ready()
                 await received.put(f"look for what is new in {hold.resource.id}, under token {hold.token}")
@@ -50,7 +50,7 @@ async def hold_listen(hold: Hold, received: asyncio.Queue[str]) -> None:
                         await received.put(f"{notification.channel}: {notification.payload}")
                     # A dead connection is as silent as an idle one, for example behind a proxy that has hung.
                     # Repeating LISTEN changes nothing, but needs a response.
-                    await listen(connection, same, hold.resource.id)
+                    await listen(connection, duplicate, hold.resource.id)
         finally:
             # `async with connection` would end a transaction first. Cancelled meanwhile, it leaves the connection open.
             await connection.close()
@@ -87,8 +87,8 @@ async def main(dsn: str, notifications: int) -> None:
 
 
 if __name__ == "__main__":
-    parser = argparse.ArgumentParser(description="Print what is notified on the channel orders.")
-    parser.add_argument("--dsn", default="dbname=postgres", help="where the database is, as libpq writes it")
+    parser = argparse.ArgumentParser(description="Print the notifications on the channel `orders`.")
+    parser.add_argument("--dsn", default="dbname=postgres", help="a libpq connection string")
     parser.add_argument("--notifications", type=int, default=3, help="how many to wait for")
     arguments = parser.parse_args()
     asyncio.run(main(arguments.dsn, arguments.notifications))

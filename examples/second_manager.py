@@ -1,10 +1,10 @@
 """
-A node that joins the one in first_manager.py, and takes its share of the six websockets over.
+A node that joins the one in first_manager.py, and takes over three of its six websockets.
 
     python examples/first_manager.py     in one terminal
     python examples/second_manager.py    in another one
 
-It is a worker: it holds resources without a vote, and needs neither an address nor a directory.
+It is a non-voting node (`role="worker"`), so it needs no address or data directory.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ async def main(port: int) -> None:
     drm = ResourceManager(cluster="six", node="second", role="worker", peers={"first": f"127.0.0.1:{port}"})
 
     @drm.on_message("updates", on_error="retry")
-    async def on_update(message: Message) -> None: ...  # here is the place for your code
+    async def on_update(message: Message) -> None: ...  # your code goes here
 
     async with drm:
         printing = asyncio.create_task(print_held(drm, "second"))
@@ -30,6 +30,6 @@ async def main(port: int) -> None:
 
 
 if __name__ == "__main__":
-    parser = argparse.ArgumentParser(description="Take a share of the resources of first_manager.py.")
-    parser.add_argument("--port", type=int, default=7201, help="of the first node")
+    parser = argparse.ArgumentParser(description="Join the cluster of first_manager.py.")
+    parser.add_argument("--port", type=int, default=7201, help="the first node's port")
     asyncio.run(main(parser.parse_args().port))

@@ -1,10 +1,10 @@
 """
 An app that embeds a manager: prices over a websocket, one connection in the whole cluster.
 
-    python examples/ticker.py              a cluster of one, and an exchange of its own
+    python examples/ticker.py              a single node and a fake exchange
     python examples/ticker.py --prices 0   the same until Ctrl-C
 
-With peers and a data_dir it is one node of many, and nothing else changes.
+To run it on several nodes, add `peers` and `data_dir`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from pydrm import Message, Resource, ResourceManager
 
 
 async def exchange(connection: ServerConnection) -> None:
-    """Stand in for the third party: send a price every tenth of a second to each client."""
+    """A fake third party: send a price every tenth of a second to each client."""
     price = 100
     with contextlib.suppress(ConnectionClosed):
         while True:
@@ -37,7 +37,7 @@ async def main(prices: int) -> None:
     @drm.on_message("prices", on_error="retry")
     async def on_price(message: Message) -> None:
         nonlocal seen
-        # A store of prices can refuse one whose token is lower than the last: its sender is a former holder.
+        # A database can reject a write with a lower fencing token than the last: it comes from a previous holder.
         # With first_token, that also holds after this program is restarted.
         print(f"{message.resource.id} {message.data} under token {message.token}", flush=True)
         seen += 1
@@ -58,5 +58,5 @@ async def main(prices: int) -> None:
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description="Print prices that arrive over a managed websocket.")
-    parser.add_argument("--prices", type=int, default=5, help="how many; 0 goes on until Ctrl-C")
+    parser.add_argument("--prices", type=int, default=5, help="number of prices; 0 continues until Ctrl-C")
     asyncio.run(main(parser.parse_args().prices))

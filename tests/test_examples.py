@@ -59,7 +59,7 @@ def test_exchange_account_survives_exchange_faults_and_a_kill() -> None:
     assert once_more == after
     assert after.split()[0] != before.split()[0]
     assert int(after.split()[-1]) > int(before.split()[-1])
-    assert last == "the exchange complains about nothing"
+    assert last == "protocol violations: none"
 
 
 @pytest.mark.slow

@@ -1,3 +1,3 @@
 """
-The parts of `benchmarks/engine.py`: `figures` on a `testbed`, which has a `cluster` of processes; each is a `child`.
+The modules of `benchmarks/engine.py`. `figures` has the measurements, and `child` runs in each node's process.
 """

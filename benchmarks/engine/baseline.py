@@ -93,9 +93,9 @@ def _batches(counter: Counter, count: int, window: int) -> float:
     began_s = time.monotonic()
     in_progress = threading.Semaphore(window)
     for start in range(0, count, RESOURCES_PER_COMMAND):
-        things = [b"%032d" % number for number in range(start, min(start + RESOURCES_PER_COMMAND, count))]
+        items = [b"%032d" % number for number in range(start, min(start + RESOURCES_PER_COMMAND, count))]
         in_progress.acquire()
-        counter.commands(things, callback=lambda result, error: _applied(error, in_progress.release))
+        counter.commands(items, callback=lambda result, error: _applied(error, in_progress.release))
     for _ in range(window):
         in_progress.acquire()
     return count / (time.monotonic() - began_s)
@@ -103,6 +103,6 @@ def _batches(counter: Counter, count: int, window: int) -> float:
 
 def _applied(error: int, then: Any) -> None:
     if error != FAIL_REASON.SUCCESS:
-        print(f"PySyncObj answers {error}", file=sys.stderr, flush=True)
+        print(f"PySyncObj returned {error}", file=sys.stderr, flush=True)
         os._exit(1)
     then()

@@ -3,7 +3,7 @@ A node in its own process that executes commands, times them and replies.
 
     engine   engine and supervisor, wired as in `manager.lifecycle.node`: renews its lease but opens no resources
     manager  a complete `ResourceManager`, with a kind that opens immediately
-    workers  many engines in one process, as workers
+    workers  many engines in one process, as non-voting nodes
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ __all__ = ["RESOURCES_PER_COMMAND", "SMALL", "main"]
 RESOURCES_PER_COMMAND = 500
 TIMEOUT_S = 60.0
 
-# The request is decided, answered and remembered like any other, and placement runs, but nothing changes.
+# Handled and deduplicated like any other request, including placement, but it changes nothing.
 SMALL = RemoveResources(("nothing",))
 
 
@@ -86,8 +86,8 @@ async def _do(verb: str, arguments: dict[str, Any], node: Any, host: Probe) -> A
         case "adds":
             return await loads.flood(node.add_next, **arguments)
         case "resources":
-            things = list(itertools.islice(node.things, arguments["count"]))
-            return await loads.batches(node.add, things, RESOURCES_PER_COMMAND, arguments["window"])
+            items = list(itertools.islice(node.items, arguments["count"]))
+            return await loads.batches(node.add, items, RESOURCES_PER_COMMAND, arguments["window"])
         case "one":
             await node.small()
             return time.monotonic()
@@ -110,7 +110,7 @@ def _names(node: str) -> Any:
 
 class Client:
     """
-    Makes requests, and repeats those whose outcome is unknown.
+    Makes requests, and retries those whose outcome is unknown.
 
     Attributes:
         repeats: The number of requests with an unknown outcome: the node had lost its lease meanwhile.
@@ -118,7 +118,7 @@ class Client:
 
     repeats = 0
 
-    async def until_known(self, request: Callable[[], Awaitable[object]]) -> None:
+    async def with_retries(self, request: Callable[[], Awaitable[object]]) -> None:
         while True:
             try:
                 await request()
@@ -133,7 +133,7 @@ class EngineNode(Client):
     def __init__(self, settings: dict[str, Any], host: Probe) -> None:
         self._name: str = settings["node"]
         self._joined = asyncio.Event()
-        self.things = (definition_of(Resource(name, kind="instant")) for name in _names(self._name))
+        self.items = (definition_of(Resource(name, kind="instant")) for name in _names(self._name))
         address = settings["addresses"].get(self._name, "127.0.0.1:0")
         supervisor = Supervisor(
             self._name,
@@ -174,14 +174,14 @@ class EngineNode(Client):
         return self._engine.status().leader == self._name
 
     async def small(self) -> None:
-        await self.until_known(lambda: self._engine.propose(SMALL, timeout=TIMEOUT_S))
+        await self.with_retries(lambda: self._engine.propose(SMALL, timeout=TIMEOUT_S))
 
     async def add(self, definitions: Sequence[Definition]) -> None:
         command = AddResources(tuple(definitions))
-        await self.until_known(lambda: self._engine.propose(command, timeout=TIMEOUT_S))
+        await self.with_retries(lambda: self._engine.propose(command, timeout=TIMEOUT_S))
 
     async def add_next(self) -> None:
-        await self.add([next(self.things)])
+        await self.add([next(self.items)])
 
     def changed(self, keys: Sequence[AssignmentKey]) -> None:
         pass
@@ -200,7 +200,7 @@ class EngineNode(Client):
 
 
 class WorkerNodes:
-    """Workers that keep their logs in memory."""
+    """Non-voting nodes that keep their Raft logs in memory."""
 
     def __init__(self, settings: dict[str, Any], host: Probe) -> None:
         own = {"votes": "worker", "directory": ""}
@@ -214,11 +214,11 @@ class WorkerNodes:
 
 
 class ManagerNode(Client):
-    """A whole node. It is the handler of its kind too."""
+    """A complete node, which is also the handler of its kind."""
 
     def __init__(self, settings: dict[str, Any], host: Probe) -> None:
         self.opened: dict[str, float] = {}  # on time.monotonic(), which all processes of a host share
-        self.things = (Resource(name, kind="instant") for name in _names(settings["node"]))
+        self.items = (Resource(name, kind="instant") for name in _names(settings["node"]))
         self._name = settings["node"]
         self._manager = ResourceManager(
             cluster="benchmark",
@@ -238,14 +238,14 @@ class ManagerNode(Client):
         return bool(self._manager.status()["leader"] == self._name)
 
     async def add(self, resources: Sequence[Resource]) -> None:
-        await self.until_known(lambda: self._manager.add(resources, timeout=TIMEOUT_S))
+        await self.with_retries(lambda: self._manager.add(resources, timeout=TIMEOUT_S))
 
     async def add_one(self, id: str) -> tuple[float, float]:
         """Add a resource; return when the request was made, and when it was acknowledged."""
         resource = Resource(id, kind="instant")
-        retry_after_s = time.monotonic()
+        requested_s = time.monotonic()
         await self.add([resource])
-        return retry_after_s, time.monotonic()
+        return requested_s, time.monotonic()
 
     def open(self, hold: Hold) -> None:
         self.opened[hold.resource.id] = time.monotonic()

@@ -23,7 +23,7 @@ __all__ = ["CHILD", "NAMES", "Cluster", "Node"]
 
 CHILD = "child"  # an internal sub-command
 NAMES = ("a", "b", "c")
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 
 _SCRIPT = Path(__file__).resolve().parent.parent / "engine.py"
 
@@ -36,7 +36,7 @@ class Node:
         self._settings = settings
         self._log = log
         self._process: subprocess.Popen[str] | None = None
-        self._answers: queue.Queue[str] = queue.Queue()
+        self._replies: queue.Queue[str] = queue.Queue()
 
     @property
     def pid(self) -> int:
@@ -45,10 +45,10 @@ class Node:
 
     def start(self) -> float:
         """
-        Start the process; return the time.monotonic() of the start. Its first answer means that the node has joined.
+        Start the process and return the time.monotonic() of the start. It first replies once the node has joined.
         """
         started_s = time.monotonic()
-        self._answers = queue.Queue()
+        self._replies = queue.Queue()
         with self._log.open("ab") as log:
             self._process = subprocess.Popen(
                 [sys.executable, str(_SCRIPT), CHILD, self._settings["role"]],
@@ -56,27 +56,27 @@ class Node:
                 stdout=subprocess.PIPE,
                 stderr=log,
                 text=True,
-                start_new_session=True,  # Ctrl-C ends only this process, which then ends the children
+                start_new_session=True,  # Ctrl-C reaches only this process, which then stops the children
             )
-        threading.Thread(target=_read, args=(self._process, self._answers), daemon=True).start()
+        threading.Thread(target=_read, args=(self._process, self._replies), daemon=True).start()
         self._write(self._settings)
         return started_s
 
-    def ask(self, verb: str, *, timeout_s: float = PATIENCE_S, **arguments: Any) -> Any:
-        self.tell(verb, **arguments)
-        return self.answer(timeout_s=timeout_s)
+    def call(self, verb: str, *, timeout_s: float = TIMEOUT_S, **arguments: Any) -> Any:
+        self.send(verb, **arguments)
+        return self.receive(timeout_s=timeout_s)
 
-    def tell(self, verb: str, **arguments: Any) -> None:
-        """Send a command. Call `answer` before the next one."""
+    def send(self, verb: str, **arguments: Any) -> None:
+        """Send a command. Call `receive` before the next one."""
         self._write({"verb": verb, **arguments})
 
-    def answer(self, *, timeout_s: float = PATIENCE_S) -> Any:
+    def receive(self, *, timeout_s: float = TIMEOUT_S) -> Any:
         try:
-            line = self._answers.get(timeout=timeout_s)
+            line = self._replies.get(timeout=timeout_s)
         except queue.Empty:
             line = ""
         if not line:
-            raise SystemExit(f"node {self.name} does not answer:\n{self._log.read_text()[-4000:]}")
+            raise SystemExit(f"node {self.name} does not respond:\n{self._log.read_text()[-4000:]}")
         return json.loads(line)
 
     def kill(self) -> float:
@@ -88,7 +88,7 @@ class Node:
         return killed_s
 
     def close(self) -> None:
-        """End the process. Idempotent."""
+        """Stop the process. Idempotent."""
         if self._process is not None:
             self._process.kill()
             self._process.wait()
@@ -113,7 +113,7 @@ class Node:
 
 
 class Cluster:
-    """A context manager: inside it the processes run and have linked with each other."""
+    """A context manager that starts the processes and waits until they are connected."""
 
     def __init__(self, directory: Path, role: str, **settings: Any) -> None:
         """*settings* go to the children with that *role*; each also gets its name, its directory and all addresses."""
@@ -121,20 +121,20 @@ class Cluster:
         self._ports = Ports()
         self._directory = directory
         self._addresses = {name: f"127.0.0.1:{self._ports.reserve()}" for name in NAMES}
-        self._guests: list[Node] = []
+        self._extra_nodes: list[Node] = []
         self.nodes = {name: self._node(name, role, settings) for name in NAMES}
 
-    def invite(self, name: str, role: str, **settings: Any) -> None:
+    def add_process(self, name: str, role: str, **settings: Any) -> None:
         """Start one more process, which is not in `nodes`; return when it has joined."""
-        guest = self._node(name, role, settings)
-        self._guests.append(guest)
-        guest.start()
-        guest.answer()
+        extra = self._node(name, role, settings)
+        self._extra_nodes.append(extra)
+        extra.start()
+        extra.receive()
 
     def leader(self) -> Node:
-        deadline_s = time.monotonic() + PATIENCE_S
+        deadline_s = time.monotonic() + TIMEOUT_S
         while time.monotonic() < deadline_s:
-            leading = [node for node in self.nodes.values() if node.ask("leads")]
+            leading = [node for node in self.nodes.values() if node.call("leads")]
             if len(leading) == 1:
                 return leading[0]
             time.sleep(0.05)
@@ -144,17 +144,17 @@ class Cluster:
         leader = self.leader()
         return [node for node in self.nodes.values() if node is not leader]
 
-    def ask_all(self, verb: str, **arguments: Any) -> list[Any]:
+    def call_all(self, verb: str, **arguments: Any) -> list[Any]:
         for node in self.nodes.values():
-            node.tell(verb, **arguments)
-        return [node.answer() for node in self.nodes.values()]
+            node.send(verb, **arguments)
+        return [node.receive() for node in self.nodes.values()]
 
     def __enter__(self) -> Self:
         try:
             for node in self.nodes.values():
                 node.start()
             for node in self.nodes.values():
-                node.answer()
+                node.receive()
         except BaseException:
             self.close()
             raise
@@ -164,7 +164,7 @@ class Cluster:
         self.close()
 
     def close(self) -> None:
-        for node in [*self._guests, *self.nodes.values()]:
+        for node in [*self._extra_nodes, *self.nodes.values()]:
             node.close()
         self._ports.close()
 
@@ -173,8 +173,8 @@ class Cluster:
         return Node({**settings, **own}, self._directory / f"{name}.log")
 
 
-def _read(process: subprocess.Popen[str], answers: queue.Queue[str]) -> None:
+def _read(process: subprocess.Popen[str], replies: queue.Queue[str]) -> None:
     assert process.stdout is not None
     for line in process.stdout:
-        answers.put(line)
-    answers.put("")
+        replies.put(line)
+    replies.put("")

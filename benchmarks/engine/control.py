@@ -1,4 +1,4 @@
-"""A child's end of its two pipes: a line of JSON in, a line of JSON out."""
+"""The child's side of the control pipes, which carry JSON lines."""
 
 from __future__ import annotations
 

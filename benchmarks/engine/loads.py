@@ -1,4 +1,4 @@
-"""Makes requests one after the other, or many at the same time, and measures them."""
+"""Load generators for sequential and concurrent requests."""
 
 from __future__ import annotations
 
@@ -26,28 +26,26 @@ async def one_by_one(request: Callable[[], Awaitable[object]], count: int, secon
 async def flood(request: Callable[[], Awaitable[object]], window: int, seconds: float) -> float:
     """Return the requests per second, with *window* of them in flight."""
     began_s = time.monotonic()
-    answered = 0
+    completed = 0
 
-    async def go_on() -> None:
-        nonlocal answered
+    async def send_requests() -> None:
+        nonlocal completed
         while time.monotonic() - began_s < seconds:
             await request()
-            answered += 1
+            completed += 1
 
-    await asyncio.gather(*(go_on() for _ in range(window)))
-    return answered / (time.monotonic() - began_s)
+    await asyncio.gather(*(send_requests() for _ in range(window)))
+    return completed / (time.monotonic() - began_s)
 
 
-async def batches(
-    add: Callable[[Sequence[T]], Awaitable[object]], things: Sequence[T], size: int, window: int
-) -> float:
+async def batches(add: Callable[[Sequence[T]], Awaitable[object]], items: Sequence[T], size: int, window: int) -> float:
     """Return the items per second, with *size* in each request and *window* requests in flight."""
     began_s = time.monotonic()
-    parts = iter([things[start : start + size] for start in range(0, len(things), size)])
+    parts = iter([items[start : start + size] for start in range(0, len(items), size)])
 
-    async def go_on() -> None:
+    async def send_requests() -> None:
         for part in parts:
             await add(part)
 
-    await asyncio.gather(*(go_on() for _ in range(window)))
-    return len(things) / (time.monotonic() - began_s)
+    await asyncio.gather(*(send_requests() for _ in range(window)))
+    return len(items) / (time.monotonic() - began_s)

@@ -27,7 +27,7 @@ class Probe(SystemHost):
         self._timer: asyncio.TimerHandle | None = None
         self._due_s = self._collecting_since_s = 0.0
         self._stall_s = self._collection_s = 0.0
-        gc.callbacks.append(self._collects)
+        gc.callbacks.append(self._on_gc)
 
     def run_aside(self, main: Callable[[], Coroutine[Any, Any, None]], name: str) -> LoopThread:
         async def probed() -> None:
@@ -65,7 +65,7 @@ class Probe(SystemHost):
         self._due_s = now_s + PERIOD_S
         self._timer = self._loop.call_later(PERIOD_S, self._check)
 
-    def _collects(self, phase: str, info: Mapping[str, int]) -> None:
+    def _on_gc(self, phase: str, info: Mapping[str, int]) -> None:
         now_s = time.monotonic()
         if phase == "start":
             self._collecting_since_s = now_s

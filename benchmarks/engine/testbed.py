@@ -17,12 +17,12 @@ __all__ = ["Testbed", "Watch", "percentile"]
 
 class Watch:
     """
-    The disturbances of the nodes, over all rounds.
+    The stalls and retries of the nodes, over all rounds.
 
     Attributes:
         stall_ms: The longest time for which any engine's loop was blocked.
         collection_ms: The longest garbage collection.
-        repeats: The number of requests that were repeated, because their node had lost its lease.
+        repeats: The number of requests that were retried because their node had lost its lease.
     """
 
     def __init__(self) -> None:
@@ -33,10 +33,10 @@ class Watch:
     def over(self, nodes: Iterable[Node]) -> Iterator[None]:
         nodes = list(nodes)
         for node in nodes:
-            node.ask("watch")
+            node.call("watch")
         yield
         for node in nodes:
-            self.record(node.ask("watched"))
+            self.record(node.call("watched"))
 
     def record(self, seen: Mapping[str, float]) -> None:
         self.stall_ms = max(self.stall_ms, seen["stall_ms"])
@@ -50,7 +50,7 @@ class Testbed:
 
     Attributes:
         rounds: How often each figure is measured.
-        restart_resources: The number of resources in the cluster to which a node comes back.
+        restart_resources: The number of resources in the cluster that a restarted node rejoins.
     """
 
     def __init__(self, directory: Path, rounds: int, restart_resources: int) -> None:
@@ -63,20 +63,20 @@ class Testbed:
         return Cluster(self.directory / f"{next(self._clusters)}-{role}", role, **settings)
 
     def head(self, title: str) -> None:
-        columns = ("aim", "least", "median", "most", "stall ms", "gc ms")
+        columns = ("target", "min", "median", "max", "stall ms", "gc ms")
         print(f"\n{title}\n{'':<62}" + "".join(f"{column:>10}" for column in columns), flush=True)
 
-    def show(self, what: str, values: Sequence[float], aim: str = "", watch: Watch | None = None) -> None:
-        """Print one line; with *watch*, also the disturbances while *values* were measured."""
+    def show(self, label: str, values: Sequence[float], target: str = "", watch: Watch | None = None) -> None:
+        """Print one line; with *watch*, also the stalls while *values* were measured."""
         numbers = [min(values), statistics.median(values), max(values)]
         if watch is not None:
             numbers += [watch.stall_ms, watch.collection_ms]
-            what += f" ({watch.repeats} repeated)" if watch.repeats else ""
-        print(f"  {what:<60}{aim:>10}" + "".join(f"{_short(number):>10}" for number in numbers), flush=True)
+            label += f" ({watch.repeats} repeated)" if watch.repeats else ""
+        print(f"  {label:<60}{target:>10}" + "".join(f"{_short(number):>10}" for number in numbers), flush=True)
 
 
 def percentile(values: Sequence[float], percent: int) -> float:
-    """Return the percentile by the nearest rank."""
+    """Return the nearest-rank percentile."""
     return sorted(values)[math.ceil(len(values) * percent / 100) - 1]
 
 

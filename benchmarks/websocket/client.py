@@ -25,11 +25,11 @@ from pydrm import Message, Resource, ResourceManager
 __all__ = ["main"]
 
 OPEN_CONCURRENCY = 64
-THREADS = 16  # as many as a node of pydrm has
+THREADS = 16  # the default of `callback_threads`
 
 
 class Meter:
-    """Counts messages, and tells when enough have arrived. If it *blocks*, threads call `add`."""
+    """Counts messages, and signals when enough have arrived. With *blocks*, `add` is called from threads."""
 
     def __init__(self, *, blocks: bool) -> None:
         self.blocks = blocks
@@ -44,7 +44,7 @@ class Meter:
             self._loop.call_soon_threadsafe(self._enough.set)
 
     async def take(self, count: int) -> None:
-        """Return when *count* more messages have arrived than were taken before."""
+        """Wait for *count* more messages."""
         self._enough.clear()
         self._wanted += count
         if self._count < self._wanted:
@@ -53,7 +53,7 @@ class Meter:
 
 async def bare(url: str, count: int, meter: Meter) -> Callable[[], Awaitable[None]]:
     """Open *count* connections; return a function that closes them."""
-    gate = asyncio.Semaphore(OPEN_CONCURRENCY)
+    semaphore = asyncio.Semaphore(OPEN_CONCURRENCY)
     connections: list[ClientConnection] = []
     loop, pool = asyncio.get_running_loop(), ThreadPoolExecutor(THREADS)
 
@@ -65,7 +65,7 @@ async def bare(url: str, count: int, meter: Meter) -> Callable[[], Awaitable[Non
             await (loop.run_in_executor(pool, meter.add) if meter.blocks else callback(message))
 
     async def open_one(number: int) -> None:
-        async with gate:
+        async with semaphore:
             connection = await connect(
                 f"{url}/r{number}?token={number}", compression=None, proxy=None, max_queue=16, write_limit=0
             )
@@ -83,10 +83,10 @@ async def bare(url: str, count: int, meter: Meter) -> Callable[[], Awaitable[Non
     return close
 
 
-async def ours(
+async def managed(
     url: str, count: int, meter: Meter, transport: Literal["websockets", "picows"] = "websockets"
 ) -> Callable[[], Awaitable[None]]:
-    # On a machine that is fully busy, the usual lease could end, and with it the process.
+    # On a saturated machine the default lease could expire, which would make the process exit.
     drm = ResourceManager(cluster="bench", node="a", lease_ttl=30, websocket_transport=transport)
 
     async def callback(message: Message) -> None:
@@ -95,7 +95,7 @@ async def ours(
     drm.on_message("count")((lambda message: meter.add()) if meter.blocks else callback)
 
     await drm.start()
-    Begin.at = measure()
+    InitialUsage.at = measure()
     await drm.add(
         [
             Resource(f"r{number}", kind="websocket", url=url + "/{id}?token={token}", on_message="count")
@@ -107,11 +107,11 @@ async def ours(
 
 
 async def fast(url: str, count: int, meter: Meter) -> Callable[[], Awaitable[None]]:
-    return await ours(url, count, meter, "picows")
+    return await managed(url, count, meter, "picows")
 
 
-class Begin:
-    """The resources that were in use just before the connections were opened."""
+class InitialUsage:
+    """The process's resource usage just before the connections were opened."""
 
     at: dict[str, float]
 
@@ -123,16 +123,16 @@ def measure() -> dict[str, float]:
     return {"rss_bytes": resident, "cpu_s": time.process_time(), "at_s": time.monotonic()}
 
 
-async def _measure(which: str, url: str, count: int) -> None:
-    which, _, blocks = which.partition("-")
+async def _measure(variant: str, url: str, count: int) -> None:
+    variant, _, blocks = variant.partition("-")
     meter = Meter(blocks=bool(blocks))
-    Begin.at = measure()
-    close = await {"bare": bare, "ours": ours, "fast": fast}[which](url, count, meter)
+    InitialUsage.at = measure()
+    close = await {"bare": bare, "managed": managed, "fast": fast}[variant](url, count, meter)
     loop = asyncio.get_running_loop()
     await loop.run_in_executor(None, sys.stdin.readline)
     cpu_s = time.process_time()
-    await asyncio.sleep(2)  # reports and the like
-    _print_step(began=Begin.at, open={**measure(), "cpu_s": cpu_s})
+    await asyncio.sleep(2)  # let the node's reports finish
+    _print_step(began=InitialUsage.at, open={**measure(), "cpu_s": cpu_s})
     while line := await loop.run_in_executor(None, sys.stdin.readline):
         cpu_s = time.process_time()
         await meter.take(int(line))
@@ -145,6 +145,6 @@ def _print_step(**values: Any) -> None:
 
 
 def main() -> int:
-    which, url, count = sys.argv[3:6]
-    asyncio.run(_measure(which, url, int(count)))
+    variant, url, count = sys.argv[3:6]
+    asyncio.run(_measure(variant, url, int(count)))
     return 0

@@ -1,9 +1,9 @@
 """
-A third party that costs as little as possible: accepts all clients, and sends the same frame as often as it is told.
+A minimal websocket server that accepts all clients and sends the same frame repeatedly.
 
-It speaks the protocol by hand, because it shares the machine with the client that is measured. It prints its port, and
+It implements the protocol directly, because it shares the machine with the measured client. It prints its port, and
 then the time.monotonic() at which the expected number of clients had connected. After that, each line on its standard
-input is a number: so many messages go over each connection.
+input is the number of messages to send over each connection.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 #   export ORDERS_ADMIN_TOKEN=$(openssl rand -hex 32)
 #   docker compose -f examples/deploy/compose.yaml up --build
 #
-# http://127.0.0.1:8000/holders shows who holds what.
+# http://127.0.0.1:8000/holders shows each resource's holder.
 x-node: &node
   build:
     context: ../..

@@ -35,7 +35,7 @@ metadata:
   name: orders
 spec:
   clusterIP: None
-  # A voter is ready when it has found the others. So they must find each other before.
+  # A voter must find the others before it can become ready.
   publishNotReadyAddresses: true
   selector:
     app: orders
@@ -110,7 +110,7 @@ spec:
               port: probes
             periodSeconds: 10
             timeoutSeconds: 5
-          # Fails until the node has joined and is connected to the other living voters. A rollout waits for that.
+          # Fails until the node has joined and is connected to the other running voters. A rollout waits for that.
           readinessProbe:
             httpGet:
               path: /readyz
