@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import argparse
 import itertools
+import math
 import os
 import platform
 import signal
@@ -44,7 +45,8 @@ def main() -> int:
         trials: dict[tuple[int, float], Trial] = {}
         for resources, ttl_s in itertools.product(options.resources, options.ttl):
             directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="pydrm-lease-")))
-            trial = stack.enter_context(Trial("pydrm", resources, directory, None, ttl_s, None, 0.0))
+            settings = {"accept_delay_s": 0.0, "accepts_per_s": math.inf, "tls": False, "concurrency": 64}
+            trial = stack.enter_context(Trial("pydrm", resources, directory, None, ttl_s, None, **settings))
             if trial.start().took_s is not None:
                 trials[resources, ttl_s] = trial
             else:
@@ -68,7 +70,7 @@ def watch(trials: dict[tuple[int, float], Trial], minutes: float) -> None:
         print(f"\nafter {minutes * step / steps:g} minutes; the machine stalled for {stall_s:.2f} s at most\n")
         print("| resources | lease_ttl | leases lost | longest gap |\n|---|---|---|---|")
         for (number, ttl_s), trial in trials.items():
-            connection_log = trial.diary()
+            connection_log = trial.connection_log()
             resources = {session.resource for session in connection_log.stays()}
             gap_s = max((gap.seconds for gap in connection_log.gaps(resources, began_s)), default=0.0)
             print(f"| {number} | {ttl_s:g} s | {lost(connection_log, began_s)} | {gap_s:.2f} s |", flush=True)

@@ -79,16 +79,16 @@ def opened(variant: str, count: int) -> Iterator[tuple[dict[str, float], Process
     """Open *count* connections; return their cost for the client, the client, and the server."""
     third_party = Process("server", str(count))
     try:
-        client = Process("client", variant, f"ws://127.0.0.1:{third_party.read()}", str(count))
-        client.stop_on_exit(third_party)
+        process = Process("client", variant, f"ws://127.0.0.1:{third_party.read()}", str(count))
+        process.stop_on_exit(third_party)
         try:
             connected_at_s = float(third_party.read())
-            client.send("report")
-            report = json.loads(client.read())
+            process.send("report")
+            report = json.loads(process.read())
             took = {name: report["open"][name] - report["began"][name] for name in ("rss_bytes", "cpu_s")}
-            yield {**took, "wall_s": connected_at_s - report["began"]["at_s"]}, client, third_party
+            yield {**took, "wall_s": connected_at_s - report["began"]["at_s"]}, process, third_party
         finally:
-            client.end()
+            process.end()
     finally:
         third_party.end()
 
@@ -99,12 +99,12 @@ def memory(variant: str) -> float:
 
 
 def cpu(variant: str, messages: int = MESSAGES) -> float:
-    with opened(variant, ACTIVE) as (_, client, third_party):
+    with opened(variant, ACTIVE) as (_, process, third_party):
         # Once to warm up: first imports and allocations do not count.
         for count in (messages // 10, messages):
-            client.send(count * ACTIVE)
+            process.send(count * ACTIVE)
             third_party.send(count)
-            report = json.loads(client.read())
+            report = json.loads(process.read())
         return float(report["cpu_s"]) / (messages * ACTIVE) * 1e6
 
 

@@ -149,6 +149,33 @@ async def run_fastapi_service(world):
         await asyncio.Event().wait()
 
 
+async def run_cluster_app(world):
+    async def respond(request):
+        if "Upgrade" not in request.headers:
+            return web.json_response({"time": time.time() // 60})
+        await (connection := web.WebSocketResponse()).prepare(request)
+        async for _ in connection:
+            pass
+        return connection
+
+    server = await asyncio.get_running_loop().create_server(web.Server(respond), "127.0.0.1", 0)
+    address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+    variables = {
+        "PYDRM_CLUSTER": "example",
+        "PYDRM_NODE": "a",
+        "FEED_URL": f"ws://{address}",
+        "PRICE_URL": f"http://{address}",
+        "WEBHOOK_URL": f"http://{address}",
+        "WEBHOOK_SECRET": "whsec_" + "0" * 32,
+    }
+    for name, value in variables.items():
+        world.monkeypatch.setenv(name, value)
+    world.monkeypatch.setattr(ResourceManager, "run", ResourceManager.wait_closed)
+    app = importlib.reload(importlib.import_module("examples.cluster_app"))
+    world.managers[:] = [app.drm]
+    await app.main()
+
+
 async def run_exchange(world):
     async def respond(request):
         if "Upgrade" not in request.headers:
@@ -232,7 +259,8 @@ def world(monkeypatch, tmp_path):
 def test_every_example_is_covered():
     names = {path.stem for path in Path(nightly.__file__).parent.glob("*.py")}
 
-    assert names - EXAMPLES.keys() == {"second_manager"}  # it only joins the cluster of first_manager
+    # One only starts replicas of cluster_app, and the other only joins the cluster of first_manager.
+    assert names - EXAMPLES.keys() == {"cluster", "second_manager"}
 
 
 @pytest.mark.slow
