@@ -30,7 +30,7 @@ CURRENT = Version()
 # Import statements, and the module names that are passed to `import_module`.
 _PACKAGE = re.compile(r'(?<=from )pydrm(?=[ .])|(?<=import )pydrm\b|(?<=")pydrm(?=\.[a-z_.]+")')
 
-# The simulator's checks read these attributes, which the releases have under another name: class, new name, old name.
+# The simulator's checks read these attributes, which had other names before 0.4.0: class, new name, old name.
 _RENAMED = (
     ("State", "event_store", "ledger"),
     ("State", "rebalance_state", "evenness"),
@@ -68,7 +68,7 @@ class Release:
         sys.modules[self._name] = module_from_spec(spec)
         spec.loader.exec_module(sys.modules[self._name])
         state = sys.modules[self.module("core.machine").State.__module__]
-        for owner, new, old in _RENAMED:
+        for owner, new, old in _RENAMED if self.protocol < 5 else ():
             setattr(getattr(state, owner), new, property(attrgetter(old)))
 
     def _manager_class(self) -> type:
