@@ -237,7 +237,7 @@ def test_callback_error_is_counted_and_logged_unless_it_propagates(
     with pytest.raises(CallbackFailed):
         asyncio.run(call(callback, message, counts, logging.getLogger("x")))
     with pytest.raises(Temporary):
-        asyncio.run(call(callback, message, counts, logging.getLogger("x"), let_through=(Temporary,)))
+        asyncio.run(call(callback, Message(4, _Hold()), counts, logging.getLogger("x"), let_through=(Temporary,)))
 
     [record] = caplog.records
     assert counts == Counts(callback_failures=1)

@@ -259,8 +259,6 @@ async def _call_until_done(
 
 def _begin(hold: Hold, counts: Counts, *, is_new: bool) -> int:
     """Record the start of a callback, count its message if *is_new*, and return `Task.cancelling`. Raises Fenced."""
-    task = asyncio.current_task()
-    assert task is not None
     hold.call_begins()
     begun = counts.now()
     if is_new:
@@ -269,8 +267,7 @@ def _begin(hold: Hold, counts: Counts, *, is_new: bool) -> int:
     if not hold.valid:
         hold.call_ends()
         raise _late(hold, counts)
-    hold._state.running_call.begin(task, begun)
-    return task.cancelling()
+    return hold._state.running_call.begin(begun)
 
 
 def _end(hold: Hold, counts: Counts, cancellations: int) -> None:
