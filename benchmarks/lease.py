@@ -22,7 +22,7 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
-from peers.trial import Trial, burning
+from peers.trial import Trial, cpu_load
 
 from pydrm.testing.diary import Diary
 
@@ -55,7 +55,7 @@ def main() -> int:
                 trial.__exit__()
         if not trials:
             return 1
-        stack.enter_context(burning(options.burn))
+        stack.enter_context(cpu_load(options.burn))
         watch(trials, options.minutes)
     return 0
 

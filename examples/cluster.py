@@ -139,6 +139,7 @@ class Monitor:
                 log(f"{name} {ending}; restarting it in {RESTART_DELAY_S} s")
                 if len(self._cluster.names) - len(self._restart_at) == len(self._cluster.names) // 2:
                     log("no quorum: all resources close until a majority of the replicas is back")
+                    self._rows.clear()  # report each one when it reopens
             elif time.monotonic() >= self._restart_at[name]:
                 del self._restart_at[name]
                 replica.start()
