@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 import subprocess
 import sys
+import threading
 from pathlib import Path
+
+from pydrm import ResourceManager
+from pydrm.engine.snapshots.snapshotter import Snapshotter
+from tests.waiting import until
 
 PROGRAM = """
 import asyncio, contextlib, os, resource
@@ -54,3 +60,24 @@ def test_a_node_without_free_descriptors_starts_segments_and_takes_snapshots(tmp
     )
 
     assert (done.returncode, done.stdout) == (0, "journal snapshot\n"), done.stderr
+
+
+def test_stop_while_a_snapshot_is_created_leaves_no_file(tmp_path, monkeypatch):
+    creating, stopped, create, shut = threading.Event(), threading.Event(), Snapshotter._create, Snapshotter.shut
+
+    def create_late(*arguments):
+        creating.set()
+        stopped.wait(60)
+        return create(*arguments)
+
+    monkeypatch.setattr(Snapshotter, "_due", lambda self, raft: raft.applied > 1)
+    monkeypatch.setattr(Snapshotter, "_create", create_late)
+    monkeypatch.setattr(Snapshotter, "shut", lambda self: stopped.set() or shut(self))
+
+    async def scenario():
+        async with ResourceManager(cluster="orders", node="a", data_dir=tmp_path, lease_ttl=60, stall_timeout=60):
+            await until(creating.is_set)
+
+    asyncio.run(scenario())
+
+    assert list(tmp_path.glob("snapshot-*")) == []
