@@ -58,7 +58,7 @@ def test_random_upgrades_and_rollbacks(release: Release, seed: int):
 
 
 @pytest.mark.parametrize("seed", seeds(2))
-@pytest.mark.parametrize("release", ["c916763", "54e18fb"], indirect=True)
+@pytest.mark.parametrize("release", ["c916763", "54e18fb", "68403f2"], indirect=True)
 def test_rollout_of_identical_replicas(release: Release, seed: int):
     """A rollout is rolled back halfway, and then completed. In half the runs, the new pods have directories."""
     with MixedReplicas(release, seed) as cluster:
