@@ -60,9 +60,12 @@ def poll(text, **fields):
     )
 
 
-def webhook(status_of_first, topics="orders"):
+def webhook(status_of_first, topics="orders", takes_s=0):
     async def serve(request):
-        return web.Response(status=status_of_first if await request.text() == "0" else 200)
+        if await request.text() != "0":
+            return web.Response()
+        await asyncio.sleep(takes_s)
+        return web.Response(status=status_of_first)
 
     return "webhook", serve, {"topics": topics, **WEBHOOK}
 
@@ -104,6 +107,7 @@ WORKING = {
     "short streams": stream("retry: 9000\ndata: good\n\n"),
     "short sockets": socket("good", lasts_s=3, give_up_after=0),
     "one rejected event": webhook(422),
+    "rejected after a later event": webhook(422, takes_s=2),
     "hook recovered": webhook(200, topics="refunds"),
     "never ready, but busy": ("custom", None, {}),
 }
