@@ -19,6 +19,7 @@ from pydrm.agent.reports.report_queue import ReportQueue
 from pydrm.core.commands.handles import Failure, GiveUp, HandleRef, HandleReport, Release, Report
 from pydrm.core.decide.handles import failing_after
 from pydrm.core.state.records.assignments import AssignmentKey, Condition, Phase
+from pydrm.core.state.records.failures import Scope
 from pydrm.core.state.records.nodes import NodeState
 from pydrm.system.backoff import Backoff
 from pydrm.system.clock import Clock, Random
@@ -90,7 +91,7 @@ class Reporter:
             expects_more=opens,
             is_awaited=self._is_awaited,
             awaited_batch_delay_s=AWAITED_BATCH_DELAY_MAX_S,
-            is_paced=self._is_repeated_failure,
+            is_paced=lambda report: self._is_repeated_failure(report) or self._is_about_messages(report),
         )
         self._failures: ReportQueue[Failure] = ReportQueue(
             cluster,
@@ -159,6 +160,16 @@ class Reporter:
             return claim.condition is Condition.RETRYING
         is_draining = any(node.state is NodeState.DRAINING for node in list(state.nodes.values()))
         return bool(assignment.failed) and not is_draining
+
+    def _is_about_messages(self, report: HandleReport) -> bool:
+        """Return whether *report* only changes the verdict on the messages, as every few messages may."""
+        state = self._cluster.state
+        assignment = state.assignments.get((report.resource, report.slot))
+        claim = assignment.holder_under(report.token) if assignment is not None else None
+        if report.streak is None or claim is None or not (report.condition is claim.condition is Condition.OPEN):
+            return False
+        failure = report.streak if report.streak.since_ms else state.failing.get(report.resource)
+        return failure is not None and failure.scope is Scope.MESSAGE
 
     def _others_fail_too(self) -> bool:
         """Return whether more of the resources that this node last gave up have failed elsewhere than have opened."""
