@@ -99,3 +99,20 @@ async def test_recovery_does_not_restart_a_permanent_failure(origin):
     await asyncio.sleep(10)
 
     assert sorted(provider.attempts) == ["r0000", "r0001"]
+
+
+@in_virtual_time
+async def test_failed_task_group_leaves_no_cancellation_behind():
+    """Before Python 3.11.3, that would turn the end of the backoff into a CancelledError."""
+    cancellations = []
+
+    async def script(hold):
+        cancellations.append(asyncio.current_task().cancelling())
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(responding(500)(hold))
+
+    provider = await failing(script, 2)
+    await provider.repair("r0000")
+    await asyncio.sleep(5)
+
+    assert cancellations == [0, 0, 0]

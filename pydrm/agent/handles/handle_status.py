@@ -143,6 +143,11 @@ class HandleStatus:
         return Scope.SESSION in self._proven()
 
     @property
+    def has_messages(self) -> bool:
+        """Whether the current connection has received a message."""
+        return self.hold is not None and self.hold._state.meter.messages > self._messages_before
+
+    @property
     def third_party(self) -> str:
         """The name of its third party, or "" if that is unknown."""
         return self._gate.cooldown_key if self._gate is not None else ""
@@ -304,9 +309,7 @@ class HandleStatus:
             if self.hold is not None:
                 self._record_open(self.hold)
         if condition is not Condition.OPEN and self.condition is Condition.OPEN and self.hold is not None:
-            if self._gate is not None and self.has_worked:
-                self._gate.worked(self._gate.entered_at)
-            self._messages_before = self.hold._state.meter.messages
+            self._record_close(self.hold)
         if condition is not Condition.OPEN:
             self.proven = False
         if self._gate is not None:
@@ -340,6 +343,14 @@ class HandleStatus:
         is_brief = now_ms - work.verdict.since_ms < 1000 * STABLE_S and (self.errors is None or self.errors.count <= 1)
         has_reconnected = is_brief and work.is_own and self._has_connection
         work.worked((Scope.STARTUP, Scope.ATTEMPT) if has_reconnected else (Scope.STARTUP,), now_ms)
+
+    def _record_close(self, hold: Hold) -> None:
+        """Record the work of a connection that is ending. `record_end` misses it after `reconnect` or `retrying`."""
+        proven = self._proven()
+        hold._state.work.worked((scope for scope in proven if scope in SESSION_SCOPES), self._now_ms())
+        if self._gate is not None and Scope.SESSION in proven:
+            self._gate.worked(self._gate.entered_at)
+        self._messages_before = hold._state.meter.messages
 
     def _proven(self) -> list[Scope]:
         """Return the scopes in which the open connection has worked."""

@@ -138,7 +138,11 @@ class RetrySchedule:
         hold._state.early.postpone(decision.not_before_s)
         if not (decision.step is Step.REOPEN and hold._state.is_replaced):
             scope = _scope_of(attempt, error, decision, was_open=status.opened_at is not None)
-            status.record_end(attrs.evolve(attempt, scope=scope), is_failure=decision.step is not Step.REOPEN)
+            ended, is_failure = attrs.evolve(attempt, scope=scope), decision.step is not Step.REOPEN
+            if scope is None and is_failure and decision.counts and self._is_last_greeting(status, hold):
+                # The few messages may have been data, so the third party is not blamed.
+                ended = attrs.evolve(attempt, scope=Scope.ATTEMPT, arose=Origin.UNKNOWN)
+            status.record_end(ended, is_failure=is_failure)
         if decision.step is Step.REOPEN:
             return self._reconnects(status, cause, attempt.wait_s)
         if decision.step is Step.STOP:
@@ -199,6 +203,10 @@ class RetrySchedule:
     @property
     def _limit(self) -> int:
         return min(self._give_up_after, 1) if self.is_retry else self._give_up_after
+
+    def _is_last_greeting(self, status: HandleStatus, hold: Hold) -> bool:
+        """Return whether the resource is about to be given up after a brief connection with only a few messages."""
+        return status.has_messages and not _has_worked(status, hold) and 0 < self._limit <= self._failures + 1
 
     def _on_timer(self, status: HandleStatus) -> None:
         self._timer = None
