@@ -6,8 +6,8 @@ A label selector alone is unreliable: a rollout can change it, and workers or Jo
     Rule 1.  Every pod of this pod's own workload is a replica, whatever its labels.
     Rule 2.  So is a selected pod that resembles this one: it declares the port of `discover`, runs `pydrm run`, or has
              the same command. If this pod doesn't declare the port either, a replica's variables are enough.
-    Rule 3.  Another selected pod is UNCERTAIN if it could get a replica's settings or keep its directory, or if only its
-             arguments differ. Otherwise it is UNRELATED.
+    Rule 3.  Another selected pod is UNCERTAIN if it could get a replica's settings or keep its directory, or if only
+             its arguments differ. Otherwise it is UNRELATED.
     Rule 4.  A pod that isn't selected is SIMILAR if it resembles this one, or has a replica's variables.
 """
 
