@@ -36,6 +36,8 @@ _PURPOSES = frozenset({"op", "type", "event", "method", "action", "cmd", "comman
 # Matches a URL query in an error message. HTTP clients show the requested URL, including its signature.
 _QUERY = re.compile(r"(https?://[^\s?'\"]*)(\?[^\s'\"]+)?")
 
+_JSON_START = re.compile(r"[{\[]")
+
 T = TypeVar("T")
 
 
@@ -183,10 +185,17 @@ def _json_texts(value: object, name: object = None) -> Iterator[str]:
 
 
 def _text_parts(text: str) -> Iterator[str]:
-    """Yield *text* and its parts: it may be JSON, or words such as "Bearer" and a token."""
+    """Yield *text* and its parts: it may be or contain JSON, or be words such as "Bearer" and a token."""
     yield text
-    try:
-        inner = json.loads(text) if text[:1] in ("{", "[") else None
-    except (ValueError, RecursionError):
-        inner = None
-    yield from _json_texts(inner) if inner is not None else text.split()
+    end = 0
+    # Protocols such as Socket.IO and SignalR put a prefix or a separator around their JSON.
+    while found := _JSON_START.search(text, end):
+        try:
+            inner, after = json.JSONDecoder().raw_decode(text, found.start())
+        except (ValueError, RecursionError):
+            break
+        yield from _json_texts(inner)
+        if text[found.start() : after] == text.strip():
+            return
+        end = after
+    yield from text.split()

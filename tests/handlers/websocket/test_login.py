@@ -197,6 +197,18 @@ def test_failure_of_the_server_is_not_a_bug_in_the_hook(hook, behaviour, summary
     assert TOKEN not in caplog.text
 
 
+@pytest.mark.parametrize("frame", ['{"token":"%s"}\x1e', '{"version":1}\n{"token":"%s"}', '42["auth","%s"]'])
+def test_json_inside_other_framing_is_redacted(frame):
+    async def hook(connect):
+        socket = await connect.open()
+        await socket.send(frame % "hunter2")
+        await socket.receive()
+
+    attempt = first_failure(Server(greetings=[], close=(4403, "bad hunter2")), hook)
+
+    assert attempt.close_reason == "bad {on_connect}" and "hunter2" not in attempt.cause
+
+
 def test_failure_to_connect_counts_although_the_hook_catches_it():
     async def hook(connect):
         with contextlib.suppress(OSError):
