@@ -102,12 +102,7 @@ class Backlog:
             # The next holder has received the later ones.
             lost = int(min(lost, self._last - self._inbox.finished))
         if lost > 0 and not self.resumes:
-            self._counts.dropped_messages += lost
-            self._inbox.LOGGER.warning(
-                "the connection was closed with undelivered messages, and there is no checkpoint; dropped: %d",
-                lost,
-                extra=event("callback.abandoned", log_fields(self._hold)),
-            )
+            record_loss(lost, self._hold, self._counts, self._inbox.LOGGER)
 
     @property
     def _size(self) -> int:
@@ -116,3 +111,18 @@ class Backlog:
     def _has_message_before(self, number: float) -> bool:
         # The size matters because messages also leave a queue by overflowing.
         return self._inbox.finished < number and self._size > 0
+
+
+def has_position(hold: Hold) -> bool:
+    """Return whether the next connection can resume. Applications clear a checkpoint by saving an empty value."""
+    return hold.last_checkpoint not in (None, "", b"", [], {})
+
+
+def record_loss(lost: int, hold: Hold, counts: Counts, logger: logging.Logger) -> None:
+    """Count and log the *lost* messages of a closed connection."""
+    counts.dropped_messages += lost
+    logger.warning(
+        "the connection was closed with undelivered messages, and there is no checkpoint; dropped: %d",
+        lost,
+        extra=event("callback.abandoned", log_fields(hold)),
+    )

@@ -27,7 +27,7 @@ from pydrm.core.state.records.failures import Scope
 from pydrm.core.state.records.resource import Json
 from pydrm.errors import Fenced, HandlerError, InvalidResource, Reconnect
 from pydrm.handlers.delivery.app_errors import for_handle, is_from_pydrm
-from pydrm.handlers.delivery.backlog import Backlog
+from pydrm.handlers.delivery.backlog import Backlog, has_position
 from pydrm.handlers.delivery.bursts import free_space
 from pydrm.handlers.delivery.callbacks import Callback, CallbackFailed, RetriesEnded, call, until_cancelled
 from pydrm.handlers.delivery.counters import Counts
@@ -185,7 +185,7 @@ class Receiver(Deliverer[T, M]):
     @property
     def resumes(self) -> bool:
         """See `Inbox`."""
-        return self._hold.last_checkpoint not in (None, "")
+        return has_position(self._hold)
 
     def stop_reading(self) -> bool:
         """See `Inbox`."""

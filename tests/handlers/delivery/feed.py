@@ -16,6 +16,7 @@ class Feed:
     """
     Attributes:
         work: The callback awaits it with each message.
+        login: The hook "login" awaits it with its socket.
         started, handled: The messages for which the callback was called, and for which it returned.
         replies: What the server has received.
         connections: The transport of each connection so far.
@@ -24,6 +25,7 @@ class Feed:
     def __init__(self, cluster, kind="websocket", work_s=0.05):
         self.cluster, self.kind, self.work_s = cluster, kind, work_s
         self.work = lambda message: asyncio.sleep(self.work_s)
+        self.login = lambda socket: socket.receive()
         self.started, self.handled, self.replies, self.connections = [], [], [], []
         self._senders = []
 
@@ -67,6 +69,10 @@ class Feed:
 
         drm.on_message("retry", on_error="retry")(callback)
         drm.on_message("skip")(callback)
+
+        @drm.on_connect
+        async def login(connect):
+            await self.login(await connect.open())
 
         @drm.on_message(on_error="retry")
         def blocking(message):

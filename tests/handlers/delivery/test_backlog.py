@@ -130,15 +130,16 @@ async def test_message_that_arrives_during_a_move_is_lost_only_without_overlap(c
     assert (sorted(feed.handled), feed.dropped) == (handled, dropped)
 
 
+@pytest.mark.parametrize(("checkpoint", "handled"), [(0, [0]), ({}, [0, 1, 2])])
 @with_cluster
-async def test_queue_behind_a_checkpoint_is_left_to_the_next_holder(cluster):
+async def test_queue_is_left_to_the_next_holder_unless_the_checkpoint_is_empty(cluster, checkpoint, handled):
     feed = await Feed(cluster, work_s=0.3).start()
-    feed.handle.hold.note_checkpoint(0)
-    await feed.send(TEN)
+    feed.handle.hold.note_checkpoint(checkpoint)
+    await feed.send([0, 1, 2])
 
     await feed.drm.stop()
 
-    assert (feed.handled, feed.dropped) == ([0], 0)
+    assert (feed.handled, feed.dropped) == (handled, 0)
 
 
 @pytest.mark.parametrize("command", ["pause", "remove"])
@@ -164,6 +165,51 @@ async def test_lost_hold_ends_a_drain(cluster, kind, options):
     await feed.handle.end(2, 20)
 
     assert (feed.started, feed.handled, feed.dropped) == ([0, 1], [0], 9)
+
+
+# --- logins ----------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("ending", ["stop", "failure", "lost before subscribe"])
+@pytest.mark.parametrize("transport", ["websockets", "picows"])
+@with_cluster
+async def test_messages_of_a_connection_that_never_opens_are_counted(cluster, transport, ending):
+    async def log_in(socket):
+        await socket.send("0")
+        await socket.receive()
+        await asyncio.sleep(1)
+        if ending == "failure":
+            await fail(None)
+
+    feed = Feed(cluster)
+    feed.login = log_in
+    await feed.start(transport=transport, on_connect="login", subscribe="1")
+    await feed.send(TEN)
+
+    if ending == "stop":
+        await feed.drm.stop()
+    elif ending != "failure":
+        feed.connections[0].close()
+
+    await asyncio.sleep(2)
+    assert (feed.started, feed.dropped, len(cluster.logged("callback.abandoned"))) == ([], 9, 1)
+
+
+@with_cluster
+async def test_overlap_keeps_the_old_connection_until_the_login_has_finished(cluster):
+    feed, accepted = Feed(cluster), asyncio.Event()
+    feed.login = succeed
+    await feed.start(has_peer=True, overlap=True, on_connect="login")
+    feed.login = lambda socket: accepted.wait()
+
+    await feed.drm.move("r", "b")
+    await asyncio.sleep(5)
+    await feed.send([0])
+    assert ([one.is_closing() for one in feed.connections], feed.started) == ([False, False], [0])
+
+    accepted.set()
+    await asyncio.sleep(2)
+    assert ([one.is_closing() for one in feed.connections], feed.handled) == ([True, False], [0, 0])
 
 
 # --- reconnects ------------------------------------------------------------------------------------------------------
