@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Mapping
-from urllib.parse import parse_qsl
+from urllib.parse import parse_qsl, unquote
 
 from pydrm.core.state.records.capabilities import REQUEST_HOOK, Capabilities
 from pydrm.core.state.records.resource import Json, Resource
@@ -89,16 +89,30 @@ def check_address_guard(resource: Resource, defaults: Mapping[str, Json]) -> Non
     """Raise InvalidResource if *resource* breaks rule 6."""
     if (guard := defaults.get("address_guard")) is None or guard is False:
         return
-    # The address of a proxy is not checked.
-    for field in ("address_guard", "proxy", "kind"):
-        if field == "kind":
-            is_kept = has_field(resource.kind, "address_guard")
-        else:
-            # The invalid value 0 is a guard, although it equals False.
-            is_kept = repr(resource.get(field)) == repr(defaults.get(field))
-        if not is_kept:
-            message = "would bypass the address_guard in `defaults`, which requires allow_secrets"
-            raise InvalidResource(message, resource=resource.id, field=field)
+    bypasses = {
+        # The invalid value 0 is a guard, although it equals False.
+        "address_guard": repr(resource.get("address_guard")) != repr(guard),
+        # The address of a proxy is not checked.
+        "proxy": _chooses_proxy(resource, defaults),
+        "kind": not has_field(resource.kind, "address_guard"),
+    }
+    for field in filter(bypasses.get, bypasses):
+        message = "would bypass the address_guard in `defaults`, which requires allow_secrets"
+        raise InvalidResource(message, resource=resource.id, field=field)
+
+
+def _chooses_proxy(resource: Resource, defaults: Mapping[str, Json]) -> bool:
+    """Return whether *resource* sets `proxy`, or chooses its server with a template value."""
+    if (proxy := resource.get("proxy")) != defaults.get("proxy"):
+        return True
+    try:
+        # In a proxy's URL, the id is not percent-encoded.
+        values = [unquote(text) for text, field in _pieces(str(proxy or ""), resource, defaults) if field]
+        return bool(set("".join(values)) & set("/?#") or _chosen_in(proxy, resource, defaults))
+    except TemplateError:
+        return False  # the kind reports it
+    except InvalidResource:
+        return True
 
 
 def _changed_server(resource: Resource, defaults: Mapping[str, Json]) -> str:
