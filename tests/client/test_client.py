@@ -155,6 +155,7 @@ def test_only_idempotent_calls_are_retried_on_the_next_node() -> None:
         for once in (
             lambda client: client.send("r1", "x"),
             lambda client: client.publish("orders", 1),
+            lambda client: client.publish("orders", 1, event_id="evt_5", to="r1"),
             lambda client: client.force_release("r1", reason="it hangs"),
             lambda client: client.webhooks.replay(),
         ):
@@ -162,7 +163,7 @@ def test_only_idempotent_calls_are_retried_on_the_next_node() -> None:
                 once(Client([dying, url]))
             assert not unknown.value.unsent
         assert (manager.sent, manager.published, manager.forced, manager.webhooks.replayed) == ([], [], [], [])
-        assert len(seen) == 4
+        assert len(seen) == 5
 
         assert Client([dying, url]).publish("orders", 1, event_id="evt_5").event_id == "evt_5"
         assert Client([dying, url]).remove("r1", "gone-by-the-first-try") == ["r1", "gone-by-the-first-try"]
