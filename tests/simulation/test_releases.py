@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import pytest
 
+from pydrm import HttpPoll
 from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.testing.simulation.faults import RandomFaults
 from pydrm.testing.simulation.profiles import PROFILES
@@ -95,3 +96,30 @@ def test_voter_is_removed_unless_both_sides_can_keep_its_vote(release: Release, 
         cluster.run(2.0)
 
         assert (list(cluster.nodes), cluster.voting(), cluster.verify()) == (["p2", "p3"], ["p2", "p3"], [])
+
+
+@pytest.mark.parametrize("release", ["68403f2"], indirect=True)
+def test_address_guard_and_named_receiver_are_rejected_beside_an_older_node(release: Release):
+    # No node has the label, so the poll never runs.
+    guarded = HttpPoll("p", url="http://127.0.0.1/", interval=60, address_guard=True, requires={"zone": "none"})
+    with MixedCluster(release, 1) as cluster:
+
+        def request_both() -> tuple[bool, dict[tuple[str, str], int]]:
+            cluster._send("a", "add", lambda manager: manager.add(guarded))
+            cluster._send("a", "publish", lambda manager: manager.publish("orders.test", 1, event_id="e", to="w1"))
+            cluster.run(3.0)
+            return any("p" in state.records for state in cluster._states()), cluster.receiver.arrived
+
+        cluster.run(3.0)
+        for name in "ab":
+            cluster.replace(name, CURRENT)
+        for id in ("w1", "w2"):
+            cluster.add(cluster.webhook(id, once=False), via="c")
+        cluster.settle(60)
+        assert request_both() == (False, {})
+
+        cluster.replace("c", CURRENT)
+        cluster.settle(60)
+        cluster._send("a", "finish the upgrade", lambda manager: manager.finish_upgrade())
+        cluster.run(2.0)
+        assert request_both() == (True, {("w1", "e"): 1})
