@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Mapping
-from urllib.parse import parse_qsl, unquote
+from urllib.parse import parse_qsl
 
 from pydrm.core.state.records.capabilities import REQUEST_HOOK, Capabilities
 from pydrm.core.state.records.resource import Json, Resource
@@ -103,14 +103,8 @@ def check_address_guard(resource: Resource, defaults: Mapping[str, Json]) -> Non
 
 def _chooses_proxy(resource: Resource, defaults: Mapping[str, Json]) -> bool:
     """Return whether *resource* sets `proxy`, or chooses its server with a template value."""
-    if (proxy := resource.get("proxy")) != defaults.get("proxy"):
-        return True
     try:
-        # In a proxy's URL, the id is not percent-encoded.
-        values = [unquote(text) for text, field in _pieces(str(proxy or ""), resource, defaults) if field]
-        return bool(set("".join(values)) & set("/?#") or _chosen_in(proxy, resource, defaults))
-    except TemplateError:
-        return False  # the kind reports it
+        return resource.get("proxy") != defaults.get("proxy") or bool(_chosen_in("proxy", resource, defaults))
     except InvalidResource:
         return True
 
@@ -123,7 +117,7 @@ def _changed_server(resource: Resource, defaults: Mapping[str, Json]) -> str:
         raise _redirects(resource, "proxy")
     if _host_headers(resource.get("headers")) not in ([], _host_headers(defaults.get("headers"))):
         raise _redirects(resource, "headers")
-    chosen = [_chosen_in(resource.get(field), resource, defaults) for field in ("url", "proxy")]
+    chosen = [_chosen_in(field, resource, defaults) for field in ("url", "proxy")]
     return next(filter(None, chosen), "")
 
 
@@ -133,10 +127,11 @@ def _client_key(resource: Resource) -> str:
     return tls_files(resource, CLIENT_CERTIFICATE).get("tls_key", "")
 
 
-def _chosen_in(template: Json, resource: Resource, defaults: Mapping[str, Json]) -> str:
-    """Return the field of *resource* that is the host or port of the URL *template*, or "". Raises InvalidResource."""
+def _chosen_in(url_field: str, resource: Resource, defaults: Mapping[str, Json]) -> str:
+    """Return the field of *resource* that is the host or port in its *url_field*, or "". Raises InvalidResource."""
+    template, is_proxy = resource.get(url_field), url_field == "proxy"
     try:
-        pieces = _pieces(template, resource, defaults) if isinstance(template, str) else []
+        pieces = _pieces(template, resource, defaults, is_proxy) if isinstance(template, str) else []
     except TemplateError:
         # A custom kind's url need not be a template.
         return ""
@@ -170,7 +165,7 @@ def _chosen_in(template: Json, resource: Resource, defaults: Mapping[str, Json])
     return chosen
 
 
-def _pieces(template: str, resource: Resource, defaults: Mapping[str, Json]) -> list[tuple[str, str]]:
+def _pieces(template: str, resource: Resource, defaults: Mapping[str, Json], is_proxy: bool) -> list[tuple[str, str]]:
     """Return the rendered pieces of *template*, each with the field of the entry that it comes from, or ""."""
     values = TemplateValues(resource, node="node", token=1, validates=True)
     flat = {**resource.fields, "id": resource.id, "kind": resource.kind}
@@ -183,6 +178,8 @@ def _pieces(template: str, resource: Resource, defaults: Mapping[str, Json]) -> 
             name = f"{FIELD_PREFIX}checkpoint_start"
         field = name.removeprefix(FIELD_PREFIX)
         text = in_url(name, values[name], "") if name in values else "" if "checkpoint" in name else _UNKNOWN
+        if is_proxy and name == "id":
+            text = resource.id  # `proxy_setting` doesn't percent-encode it
         pieces.append((text, field if field in flat and flat[field] != defaults.get(field) else ""))
     return pieces
 
