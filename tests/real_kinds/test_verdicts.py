@@ -97,6 +97,7 @@ WORKING = {
     "skipped responses": poll("skip"),
     "quiet socket": socket(lasts_s=20),
     "quiet socket with a private code": socket(lasts_s=20, code=4000, reason="idle timeout"),
+    "quiet socket with a generic code": socket(lasts_s=20, code=4000),
     "default idle timeout": stream(lasts_s=FOREVER),
     "long poll": stream(lasts_s=20),
     "empty stream with retry": stream("retry: 9000\n\n"),

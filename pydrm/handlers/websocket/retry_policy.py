@@ -28,6 +28,7 @@ _RATE_LIMITED = re.compile(
 # Servers close with these codes when they no longer accept the credentials: policy violation, unauthorized, and the
 # range for private use.
 _UNAUTHORIZED_CODES = frozenset({CloseCode.POLICY_VIOLATION, 3000, *range(4000, 5000)})
+_GENERIC_CODE = 4000
 # Such a code with one of these reasons is no evidence of a rejection.
 _ROUTINE = re.compile(r"idle|inactiv|\bp[io]ng\b|heartbeat|keep.?alive|reconnect|restart", re.IGNORECASE)
 
@@ -81,6 +82,8 @@ def _scope_of(error: Exception, code: int, reason: str) -> Scope | None:
     """Return what the close frame of *error* says about the session."""
     if _RATE_LIMITED.search(reason):
         return Scope.ATTEMPT
+    if code == _GENERIC_CODE and not reason:
+        return None
     if is_unauthorized(error) or "expired" in reason.lower():
         return None if _ROUTINE.search(reason) and "expired" not in reason.lower() else Scope.SESSION
     return None if code in (CloseCode.NORMAL_CLOSURE, CloseCode.GOING_AWAY, CloseCode.NO_STATUS_RCVD) else Scope.ATTEMPT

@@ -198,11 +198,10 @@ def begin_rebalancing(state: State, draft: Draft, candidates: Candidates, limit:
     loads = _expected_loads(state, candidates)
     absent: dict[str, int] = {}
     if has_given_up(state):
-        # Every move that begins now has a target. Wait for others, whose destination depends on the actual loads.
-        if _has_unplaced_moves(state):
-            return
         settled = {name: load - state.index.given_up_at.get(name, 0) for name, load in settled.items()}
-        loads = dict(settled)
+        # Every move that begins now has a target. Earlier ones follow the actual loads, and may end on any node.
+        unplaced = _unplaced_weight(state)
+        loads = {name: load + unplaced for name, load in settled.items()}
         absent = {
             name: state.index.given_up_by.get((name, node.incarnation), 0) for name, node in candidates.nodes.items()
         }
@@ -256,11 +255,11 @@ def _next_move(
     return None
 
 
-def _has_unplaced_moves(state: State) -> bool:
-    """Return whether a resource that was not given up is leaving its node, without a target."""
+def _unplaced_weight(state: State) -> int:
+    """Return the weight of the resources that leave their nodes without a target, unless they were given up."""
     moving = sum(weight * count for (weight, _), count in state.index.moving.items())
     stopping = (name for name, node in state.nodes.items() if node.state is NodeState.DRAINING)
-    return moving > state.index.given_up_at.get("", 0) or any(map(state.index.load.get, stopping))
+    return moving - state.index.given_up_at.get("", 0) + sum(state.index.load.get(name, 0) for name in stopping)
 
 
 def _expected_loads(state: State, candidates: Candidates) -> dict[str, int]:

@@ -10,7 +10,7 @@ from pydrm.core.commands.handles import Failure, GiveUp
 from pydrm.core.commands.nodes import Assess
 from pydrm.core.commands.resources import EndQuarantine, PauseResources
 from pydrm.core.decide.suspension import ROUND_S
-from tests.core.build import through_bytes
+from tests.core.build import add, begun, through_bytes
 from tests.core.timed_cluster import timed_cluster
 
 pytestmark = pytest.mark.slow
@@ -81,3 +81,14 @@ def test_paused_resources_no_longer_count():
     cluster.settle()
 
     assert sorted(cluster.counts()) == [5, 5, 6]
+
+
+def test_stuck_release_does_not_prevent_rebalancing():
+    cluster, working, fail = outage(0)
+    fail(5)
+    cluster.start("new")
+    cluster.apply(add(working[0], url="changed"))
+
+    cluster.even()
+
+    assert len(begun(cluster)) > 5
