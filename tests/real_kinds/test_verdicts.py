@@ -74,6 +74,7 @@ def webhook(status_of_first, topics="orders", takes_s=0):
 FAILING = {
     "token expired": ("third_party", 1, socket(lasts_s=1, code=4001, reason="token expired")),
     "rejected after a greeting": ("third_party", 10, socket("hello", lasts_s=10, code=1008)),
+    "rejected soon": ("third_party", 2, socket(lasts_s=4.5, code=1008)),
     "rejected in a message": ("third_party", 0, socket("hello", "revoked")),
     "idle socket": ("third_party", 50, socket(idle_timeout=50)),
     "idle stream": ("third_party", 50, stream(lasts_s=FOREVER, idle_timeout=50)),

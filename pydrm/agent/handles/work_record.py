@@ -1,8 +1,10 @@
 """
 `WorkRecord`: decides whether a resource is failing, from the work that it got done and the attempts that failed.
 
-It is pure, and only the status depends on it. A failure has a `Scope`, because success in one says nothing about
-another: a connection may open although every login or every callback fails. See decision 0044.
+It is pure. A verdict never causes a retry, a move or a quarantine.
+
+A failure has a `Scope`, because success in one says nothing about another: a connection may open although every login
+or every callback fails. See decision 0044.
 
     scope      failing after   until
     STARTUP    1 failure       the resource is open
@@ -140,7 +142,7 @@ class WorkRecord(msgspec.Struct, gc=False):
             if before.fault is None:
                 since_ms, origin_since_ms = latest.since_ms, latest.origin_since_ms
             else:
-                since_ms = before.since_ms
+                since_ms = min(before.since_ms, latest.since_ms) if scope in SESSION_SCOPES else before.since_ms
                 origin_since_ms = before.origin_since_ms if before.fault.origin is latest.fault.origin else now_ms
             fault = replace(latest.fault, while_open=scope not in (Scope.STARTUP, Scope.ATTEMPT))
             self.verdict = Streak(since_ms, fault, before.worked, origin_since_ms, scope)

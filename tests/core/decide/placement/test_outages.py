@@ -7,7 +7,7 @@ import random
 import pytest
 
 from pydrm.core.commands.handles import Failure, GiveUp
-from pydrm.core.commands.nodes import Assess
+from pydrm.core.commands.nodes import Assess, Even
 from pydrm.core.commands.resources import EndQuarantine, PauseResources
 from pydrm.core.decide.suspension import ROUND_S
 from tests.core.build import add, begun, through_bytes
@@ -89,6 +89,6 @@ def test_stuck_release_does_not_prevent_rebalancing():
     cluster.start("new")
     cluster.apply(add(working[0], url="changed"))
 
-    cluster.even()
+    cluster.apply(Even(cluster.state.next_incarnation - 1))
 
     assert len(begun(cluster)) > 5
