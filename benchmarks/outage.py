@@ -2,7 +2,7 @@
 Measures what a provider's trouble costs, and how soon its resources work again.
 
 Three nodes with default settings use a real server on the loopback interface, in virtual time. So the results are
-counts, and don't depend on the machine. Run it from the root of a clone:
+counts, and hardly depend on the machine. Run it from the root of a clone:
 
     python -m benchmarks.outage websockets --seconds 600    the server refuses connections
     python -m benchmarks.outage polls --resources 200       it responds with 500 to polls with an interval of a minute
