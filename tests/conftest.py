@@ -61,7 +61,7 @@ PURE_FOLDERS = ("core", "simulation")
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Apply the markers that hold for a whole folder, and skip what needs Linux."""
+    """Apply the markers that hold for a whole folder, and skip what this machine cannot run."""
     folder = item.path.relative_to(Path(__file__).parent).parts[0]
     if folder in SLOW_FOLDERS and not item.get_closest_marker("smoke"):
         item.add_marker("slow")
@@ -69,6 +69,8 @@ def pytest_itemcollected(item: pytest.Item) -> None:
         item.add_marker("pure")
     if sys.platform != "linux" and item.get_closest_marker("linux"):
         item.add_marker(pytest.mark.skip(reason="needs Linux"))
+    if 0 <= hard < OPEN_FILES and item.get_closest_marker("many_files"):
+        item.add_marker(pytest.mark.skip(reason=f"needs a hard limit of {OPEN_FILES} open files"))
 
 
 @pytest.hookimpl(wrapper=True)

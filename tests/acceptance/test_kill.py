@@ -12,6 +12,7 @@ from tests.waiting import PATIENCE_S
 
 
 @pytest.mark.parametrize("role", ["follower", pytest.param("leader", marks=pytest.mark.smoke)])
+@pytest.mark.many_files
 def test_resources_of_a_killed_node_are_reassigned_after_lease_expiry(tmp_path: Path, rounds: range, role: str) -> None:
     """The other nodes take over without disturbing their own connections, and nothing is held twice."""
     with make_scenario(tmp_path) as scenario:

@@ -16,10 +16,10 @@ from tests.waiting import until
 
 async def first_fault(kind, resource):
     held = Held(kind, resource)
-    await until(lambda: held.handle.fault)
-    fault = held.handle.fault
+    await until(lambda: held.hold._state.work.verdict.fault)
+    fault = held.hold._state.work.verdict.fault
     await held.release()
-    return fault
+    return Fault(fault.origin, fault.cause)
 
 
 @pytest.mark.parametrize(

@@ -277,11 +277,12 @@ def test_non_http_client_is_not_logged() -> None:
     run(scenario)
 
 
+@pytest.mark.many_files
 def test_concurrent_connections_are_each_logged_once() -> None:
     async def scenario(third_party: ThirdParty) -> None:
-        await asyncio.gather(*(join(third_party, f"r{number}", token=number) for number in range(80)))
+        await asyncio.gather(*(join(third_party, f"r{number}", token=number) for number in range(300)))
 
-        assert third_party.diary.settled([f"r{number}" for number in range(80)], ["a"], 0) < time.monotonic()
+        assert third_party.diary.settled([f"r{number}" for number in range(300)], ["a"], 0) < time.monotonic()
 
     run(scenario)
 

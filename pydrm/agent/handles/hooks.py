@@ -72,9 +72,10 @@ class HoldHooks:
         if not self._released:
             return
         fields = {"resource": hold.resource.id, "token": hold.token, "node": hold.node}
+        # The next holder is waiting, so the time in which a hook waits for a thread counts too.
+        limit = asyncio.timeout(timeout_s)
         try:
-            # The next holder is waiting, so the time in which a hook waits for a thread counts too.
-            async with asyncio.timeout(timeout_s):
+            async with limit:
                 for hook in self._released:
                     try:
                         await run_app(
@@ -86,8 +87,12 @@ class HoldHooks:
                             "on_released failed", exc_info=loggable(hold, error), extra=event("callback.failed", fields)
                         )
         except TimeoutError:
-            text = "on_released took longer than %.3g s and was cancelled"
-            logger.warning(text, timeout_s, extra=event("callback.overdue", fields))
+            pass
+        finally:
+            # Before Python 3.11.3, a timeout raises CancelledError in a task that was cancelled earlier.
+            if limit.expired():
+                text = "on_released took longer than %.3g s and was cancelled"
+                logger.warning(text, timeout_s, extra=event("callback.overdue", fields))
 
 
 def _checked(hook: HoldHook, name: str) -> HoldHook:

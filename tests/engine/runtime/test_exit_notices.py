@@ -176,6 +176,7 @@ def test_no_notice_is_sent_while_the_process_or_a_fork_can_run(watch, line: str)
 
 
 @pytest.mark.parametrize("has_threads", [False, True])
+@pytest.mark.many_files
 def test_the_kernel_closes_all_other_connections_first(watch, has_threads: bool):
     """Half of them have lower descriptors and half have higher ones, since kernels differ in their direction."""
     count = 200

@@ -19,5 +19,6 @@ print(open("/proc/self/status").read().partition("FDSize:")[2].split()[0])
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux waits when the table grows")
+@pytest.mark.many_files
 def test_descriptor_table_is_preallocated_without_leaking_files():
     assert int(subprocess.check_output([sys.executable, "-c", SCRIPT])) >= 1000

@@ -605,6 +605,7 @@ def test_missing_callback_is_shown_for_a_resource_added_elsewhere() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.many_files
 def test_many_are_opened_and_released_at_once() -> None:
     async def scenario() -> None:
         async with ThirdParty() as third_party:
