@@ -55,6 +55,7 @@ def test_send_fails_over_from_a_node_that_is_stopped_or_has_not_joined(tmp_path:
 
 def test_stop_fails_waiting_and_new_calls_as_unsent_and_waits_for_running_ones(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("pydrm.manager.lifecycle.calls.FINISH_TIMEOUT_S", PATIENCE_S)
+    monkeypatch.setitem(ResourceManager.__init__.__kwdefaults__, "drain_timeout", 1.0)
 
     async def scenario() -> None:
         received, may_return = list[str | bytes](), asyncio.Event()

@@ -493,8 +493,10 @@ def test_connections_that_are_open_when_a_limit_is_set_stay_open_and_count() -> 
     run_scenario(scenario)
 
 
-def test_sessions_are_counted_for_a_day() -> None:
+def test_sessions_are_counted_for_a_day(monkeypatch) -> None:
     """A resource that reconnects every second does not exceed the limit."""
+    for interval in ("outages._WATCH_S", "health.monitor._UPGRADE_CHECK_S", "health.slow_calls.CHECK_INTERVAL_S"):
+        monkeypatch.setattr(f"pydrm.agent.{interval}", 600)  # a day of these checks takes seconds
 
     async def scenario() -> None:
         agents = AgentCluster()

@@ -350,8 +350,8 @@ async def all_at_once(address: str, certificates: Certificates) -> None:
 
 
 @on_a_loop
-async @pytest.mark.many_files
-def test_returning_node_is_accepted_while_untrusted_peers_use_all_connections(
+@pytest.mark.many_files
+async def test_returning_node_is_accepted_while_untrusted_peers_use_all_connections(
     addresses: Addresses, tmp_path: Path, certificates: Certificates
 ):
     """Untrusted peers only evict each other."""

@@ -357,11 +357,12 @@ def test_connections_are_shared_only_with_the_same_allowlist():
 
 def test_slow_receivers_do_not_hold_up_the_events_of_others(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(webhook_kind, "POSTS_MAX", 1)
+    is_over = asyncio.Event()
 
     async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         async def response(received: Received) -> web.Response:
             if received.body == b"slow":
-                await asyncio.sleep(60)
+                await is_over.wait()
             return web.Response()
 
         receiver.answer = response
@@ -375,6 +376,7 @@ def test_slow_receivers_do_not_hold_up_the_events_of_others(monkeypatch: pytest.
 
         # A place of all webhooks, and one of the slow receiver's own.
         assert [received.body for received in receiver.received].count(b"slow") == 2
+        is_over.set()
 
     run(scenario)
 
