@@ -334,7 +334,7 @@ def waiting_deliveries_are_overtaken(patch: pytest.MonkeyPatch) -> None:
 
 def ordered_deliveries_are_concurrent(patch: pytest.MonkeyPatch) -> None:
     """Send several events of an ordered webhook at the same time."""
-    patch.setattr(Dispatcher, "_max", property(lambda self: 1 if self._failing_since is not None else 16))
+    patch.setattr(Dispatcher, "_room_at", lambda self: float("-inf" if len(self._in_flight) < 16 else "inf"))
 
 
 def former_holder_of_a_source_writes(patch: pytest.MonkeyPatch) -> None:

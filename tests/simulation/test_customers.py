@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 
+from pydrm.agent.health.stability import RETENTION_S
 from tests.simulation.customers import Customers, Fault
 
 SHARED = "api.example"
@@ -92,7 +93,11 @@ def test_a_node_whose_hooks_keep_failing_is_impaired_until_they_work() -> None:
         with_webhooks(cluster, 12)
 
         cluster.without_database = {"b"}
-        cluster.wait(90)
+        cluster.wait(40)
+        cluster.publishes = False
+        cluster.wait(int(RETENTION_S) - 20)  # until its webhooks return
+        cluster.publishes = True
+        cluster.wait(70)
         assert cluster.impaired() == {"b"}
 
         cluster.without_database = set()

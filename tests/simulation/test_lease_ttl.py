@@ -82,7 +82,7 @@ def test_node_configured_with_another_ttl_joins_with_the_clusters(caplog: pytest
     cluster = holding(8, workers=1)
     cluster.stop("w1")
     cluster.run(2.0)
-    cluster._lease_ttl = 10 * TTL_S
+    cluster._settings["lease_ttl"] = 10 * TTL_S
     cluster.start("w1")
     w1 = cluster.nodes["w1"].host
 

@@ -457,7 +457,7 @@ def test_init_waits_for_the_longer_lease_of_the_cluster_that_it_discards():
     cluster.kill("p1")
     cluster.kill("p2")
     until(cluster, lambda: not cluster.third_party.held())
-    cluster._lease_ttl = 2.0
+    cluster._lease_ttl = cluster._settings["lease_ttl"] = 2.0
     new = [cluster.start_pod() for _ in range(2)]
     cluster.run(0.5)
 

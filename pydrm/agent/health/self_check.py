@@ -8,7 +8,8 @@ node once it works on another node, unless the third party has recovered in the 
 - Otherwise, such as after HTTP 403, the evidence doesn't count if the third party was also failing for other nodes, or
   if this node has since opened another resource there.
 - A failure in the application's own code, such as a hook whose database is down, usually affects all nodes. It counts
-  only if it began while a resource that had failed that way here was already working elsewhere.
+  only if it began while a resource that had failed that way here was already working elsewhere, or if such a
+  resource fails again when rebalancing has brought it back.
 
 One customer must not take a node out of service. So the evidence must come from several third parties, and a later
 success at any other refutes it. The exception is a dominant third party: one with so many resources that the rest
@@ -36,6 +37,7 @@ from pydrm.agent.handles.early_attempts import has_schedule
 from pydrm.agent.handles.handle import Handle
 from pydrm.agent.handles.handle_status import NEXT_ATTEMPT_SHOWN_S, STABLE_S
 from pydrm.agent.handles.hold import Probe
+from pydrm.agent.health.stability import RETENTION_S
 from pydrm.core.command_table import supports
 from pydrm.core.commands.nodes import Assess
 from pydrm.core.decide.placement.candidates import Candidates, accepts
@@ -136,6 +138,8 @@ class SelfCheck:
         self._retry_s = retry_s
         self._cases: dict[str, _Case] = {}
         self._woken = asyncio.Event()
+        # When resources that had failed in the application here were last seen working elsewhere.
+        self._worked_elsewhere: dict[str, float] = {}
         self._checked_at = float("-inf")
         self._assess_by: float | None = None
         self._trials = 0
@@ -156,6 +160,7 @@ class SelfCheck:
             in_app = failure is not None and failure.in_app
             began = now - handle.failing_s
             counts = not in_app or any(case.in_app and _works_elsewhere(case, began) for case in self._cases.values())
+            counts = counts or 0 <= began - self._worked_elsewhere.pop(resource, math.inf) < RETENTION_S + EVIDENCE_S
             keeps_wait = bool(record.definition.topics) or (
                 has_schedule(record.definition.kind)
                 and failure is not None
@@ -219,6 +224,10 @@ class SelfCheck:
             )
             case.healthy_since = None if not works else now if case.healthy_since is None else case.healthy_since
             case.is_pending = case.is_pending and not fails and not _works_elsewhere(case, now)
+            if case.in_app and _works_elsewhere(case, now):
+                self._worked_elsewhere[case.resource] = now
+                if len(self._worked_elsewhere) > _CASES_MAX:
+                    del self._worked_elsewhere[next(iter(self._worked_elsewhere))]
             in_outage = case.at >= self._checked_at and case.third_party in down
             if record is None or (case.probe is None and (fails or in_outage)):
                 del self._cases[case.resource]
