@@ -148,7 +148,7 @@ class Testbed:
     def server(self, kind: str, program: str) -> tuple[int, Process]:
         [(port, command)] = servers.commands(kind, program, self._directory, self._ports).items()
         process = Process(command, self._directory / "server.log", user=servers.user(kind))
-        self._stack.callback(process.end, signal.SIGINT)
+        self._stack.callback(process.terminate, signal.SIGINT)
         return port, process
 
     def cluster(self, resources: Sequence[Resource]) -> list[Process]:
@@ -159,7 +159,7 @@ class Testbed:
 
     def fork(self, main: Callable[..., Any], *arguments: object) -> Process:
         process = Process(lambda: asyncio.run(main(*arguments)), Path("/dev/stderr"))
-        self._stack.callback(process.end)
+        self._stack.callback(process.terminate)
         return process
 
 

@@ -30,7 +30,6 @@ from pydrm.testing.simulation.voter_faults import VoterFaults
 __all__ = ["Life", "Misfortune", "RandomFaults", "live"]
 
 _SLICE_S = 0.1
-_SETTLE_S = 30.0
 # A backoff or a quarantine may have to end first, and then the delay before rebalancing.
 _PRODUCTION_SETTLE_S = 180.0
 _BEHAVIOURS = ("calm", "calm", "calm", "slow", "raises", "stubborn", "refuses")
@@ -101,7 +100,10 @@ def live(
         cluster = SimulatedCluster(seed, nodes=nodes, workers=workers, set_up=set_up, fast_takeover=is_fast)
     with cluster:
         RandomFaults(cluster, PROFILES[profile], kind=kind).run(seconds)
-        cluster.settle(_PRODUCTION_SETTLE_S if profile == "production" else _SETTLE_S)
+        if profile == "production":
+            cluster.settle(_PRODUCTION_SETTLE_S)
+        else:
+            cluster.settle()
         cluster.stay_at_rest(rest_s)
         return Life(cluster.verify(), cluster.trace, cluster.scheduler.now, cluster.fingerprint())
 

@@ -13,11 +13,14 @@ Invariant checks for a simulated cluster.
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Collection, Mapping
 
 from pydrm.core.decide.placement.rebalance import former_holders
+from pydrm.core.decide.placement.rebalance_delay import waits
 from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
+from pydrm.core.state.indexes.assignments import first_to_give_up
 from pydrm.core.state.records.assignments import Assignment, Phase
 from pydrm.core.state.records.resource import Resource
 from pydrm.core.state.state import State
@@ -171,22 +174,32 @@ def _can_rebalance(state: State, loads: Mapping[str, int], *, are_alike: bool) -
     Return whether a resource should move to a less loaded node.
 
     A resource stays in place while it has a failure record from a live node (see `pydrm.agent.health.stability`), or
-    if an operator moved it there, or to prevent oscillation. If nodes differ in capabilities or capacity, or while
-    such a record exists, `invariants.check` verifies the balance.
+    if an operator moved it there, or to prevent oscillation. If nodes differ in capabilities or capacity,
+    `invariants.check` verifies the balance.
     """
     capabilities = getattr(state, "capabilities", None)  # nodes of other versions have none
     if capabilities and not are_alike and (capabilities.capacities_differ or not capabilities.are_alike):
         return any(a.failed and not _is_pinned(state, a) for a in state.assignments.values())
-    if protocol_active(state.settings, Since.STEADY_BALANCE) and any(
-        _is_pinned(state, a) for a in state.assignments.values()
-    ):
-        return False
+    given_up = [a for a in state.assignments.values() if a.failed]
+    measures = [loads]
+    if given_up and protocol_active(state.settings, Since.STEADY_BALANCE):
+        if not all(_is_pinned(state, a) for a in given_up):
+            return True
+        measures += _steady_loads(state, given_up)
     there = (a for a in state.assignments.values() if not a.previous and not former_holders(state, a.resource))
     if protocol_active(state.settings, Since.SOURCES_STAY):
         there = (a for a in there if not state.records[a.resource].definition.is_source)
     free = (a for a in there if not _is_pinned(state, a))
-    movable = [loads[a.holder.node] for a in free if a.holder is not None and a.holder.node in loads]
-    return max(movable, default=0) - min(loads.values()) > 1
+    donors = {a.holder.node for a in free if a.holder is not None and a.holder.node in loads}
+    return any(all(one[donor] - one[other] > 1 for one in measures) for donor in donors for other in loads) or (
+        len(measures) > 1 and waits(state)
+    )
+
+
+def _steady_loads(state: State, given_up: list[Assignment]) -> list[Mapping[str, int]]:
+    """Return the loads without the resources that were *given_up*, and with each on the node that first did so."""
+    others = Counter(a.holder.node for a in state.assignments.values() if a.holder is not None and not a.failed)
+    return [others, others + Counter(one[0] for one in map(first_to_give_up, given_up) if state.is_current(one))]
 
 
 def _is_pinned(state: State, assignment: Assignment) -> bool:
