@@ -84,6 +84,7 @@ def make_scenario(directory: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[
             yield Scenario(cluster, quotes, ledger)
 
 
+@pytest.mark.linux
 def test_resumed_poller_neither_polls_nor_reports_under_its_old_token(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
