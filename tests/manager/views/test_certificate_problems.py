@@ -9,6 +9,8 @@ from typing import Any
 import pytest
 
 from pydrm import Resource, ResourceManager
+from pydrm.engine.disk.slow_disk import SlowDisk
+from pydrm.engine.links.tls import Tls
 from pydrm.testing.ports import Ports
 from tests.certificates import CLUSTER, DAY, Certificates
 from tests.engine.loops import on_a_loop
@@ -48,3 +50,22 @@ async def test_expiring_certificate_hides_no_problem_and_fails_no_probe(tmp_path
     assert "renew it with `pydrm certs node a --force`" in problem
     assert (live.status, ready.status) == (200, 200)
     assert 'pydrm_tls_expiry_timestamp_seconds{state="expiring"}' in metrics.body
+
+
+@pytest.mark.slow
+@on_a_loop
+async def test_expired_certificate_does_not_hide_a_slow_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(SlowDisk, "problem", lambda self, now: "the disk is slow")
+    certificates = Certificates(tmp_path)
+    certificates.make("a")
+    files = certificates.files("a")
+    with Ports() as ports:
+        address = f"127.0.0.1:{ports.reserve()}"
+        tls = {"tls_cert": files.cert, "tls_key": files.key, "tls_ca": files.ca}
+        async with ResourceManager.load(cluster=CLUSTER, node="a", bind=address, peers={"a": address}, **tls) as drm:
+            monkeypatch.setattr(Tls, "is_over", lambda self, expires: True)
+            await until(lambda: "has expired" in drm.status()["problem"])
+            problem = drm.status()["problem"]
+
+    assert "the disk is slow" in problem
+    assert problem.count("this node's certificate") == 1
