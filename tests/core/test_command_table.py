@@ -61,6 +61,8 @@ RELEASED = {
     "RemoveConfigured": (58, 3, "FEW"),
     "NoteFounding": (70, 4, "NONE"),
     "DiscardDeliveries": (85, 5, "NONE"),
+    "PublishTo": (86, 6, "NONE"),
+    "DiscardWaiting": (87, 6, "NONE"),
 }
 
 
