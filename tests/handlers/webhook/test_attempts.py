@@ -181,7 +181,7 @@ def test_response_is_redacted_with_the_secrets_of_its_own_request(label, monkeyp
         await until(lambda: receiver.ids)
         monkeypatch.setenv("TOKEN", new)
         # The secrets are read again, as they are for a retry.
-        monkeypatch.setattr(dispatcher.Dispatcher, "_is_stale", property(lambda _: True, lambda *_: None), False)
+        monkeypatch.setattr(dispatcher.Sender, "is_stale", property(lambda _: True, lambda *_: None), False)
         await drm.publish("orders", 2)
         await until(lambda: len(seen) == 2)
 
