@@ -321,3 +321,26 @@ def test_no_wakeup_is_lost_on_successive_loops():
 
     for _ in range(2):
         assert asyncio.run(scenario()) == [list(range(100))] * 10
+
+
+@pytest.mark.parametrize(("field", "is_logged"), [("on_connect", False), ("on_request", False), ("on_assigned", True)])
+def test_error_of_a_stopping_hook_is_not_quoted_if_it_reads_credentials(field, is_logged, caplog):
+    started = threading.Event()
+
+    def hook(argument):
+        started.set()
+        getattr(argument, "hold", argument).wait()
+        raise ValueError("hunter2")
+
+    async def scenario():
+        hold = WatchedHold("a")
+        argument = hold if field == "on_assigned" else Connect("", {}, None, hold)
+        task = asyncio.create_task(run_app(hold, "any label", CallbackThreads(1).as_async(hook, field), argument))
+        await until(started.is_set)
+        task.cancel()
+        await asyncio.wait({task})
+
+    asyncio.run(scenario())
+
+    assert "any label raised ValueError while stopping" in caplog.text
+    assert ("hunter2" in caplog.text) == is_logged
