@@ -14,6 +14,9 @@ from pydrm.handlers.fields.address_guard import address_problem, network_of
         "10.0.0.1",
         "100.64.0.1",
         "127.0.0.1",
+        "168.63.129.16",
+        "::ffff:168.63.129.16",
+        "64:ff9b::168.63.129.16",
         "169.254.169.254",
         "172.16.0.1",
         "192.168.1.1",
@@ -56,7 +59,14 @@ def test_non_public_address_is_rejected(address: str):
 
 @pytest.mark.parametrize(
     "address",
-    ["93.184.215.14", "192.0.0.9", "172.32.0.1", "2606:2800:21f:cb07:6820:80da:af6b:8b2c", "64:ff9b::808:808"],
+    [
+        "93.184.215.14",
+        "168.63.129.17",
+        "192.0.0.9",
+        "172.32.0.1",
+        "2606:2800:21f:cb07:6820:80da:af6b:8b2c",
+        "64:ff9b::808:808",
+    ],
 )
 def test_public_address_is_accepted(address: str):
     """Also through address translation."""
