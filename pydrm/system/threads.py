@@ -26,7 +26,8 @@ class Job(NamedTuple):
     """A call that was submitted to a `Pool`; see `Pool.submit_for`."""
 
     key: Hashable
-    group: str
+    group: Hashable
+    lane: str
     owner: Any
     future: Future[Any]
     function: Callable[[], Any]
@@ -37,6 +38,7 @@ class Pool(Executor):
     Up to *size* daemon threads. They start on demand, and exit after *idle_s* seconds without work.
 
     Groups take turns, and one that has three quarters of the threads gets no more while another group waits.
+    The lanes of a group take turns too.
     """
 
     def __init__(self, size: int, name: str, idle_s: float = 60.0) -> None:
@@ -54,13 +56,13 @@ class Pool(Executor):
         self._idle: list[threading.Lock] = []
         # Whether a thread is on its way. It wakes the next if needed, so one thread serves a burst of short jobs.
         self._is_waking = False
-        self._ready: OrderedDict[str, deque[Job]] = OrderedDict()
-        self._running: dict[str, int] = {}
+        self._ready: OrderedDict[Hashable, dict[str, deque[Job]]] = OrderedDict()
+        self._running: dict[Hashable, int] = {}
         # For each key with a job that is ready or running, the jobs that wait for that one.
         self._behind: dict[Hashable, list[Job]] = {}
         self._owners: dict[Hashable, Any] = {}
         # The group because of which the pool has grown.
-        self._blocker: str | None = None
+        self._blocker: Hashable | None = None
 
     @property
     def is_busy(self) -> bool:
@@ -70,11 +72,13 @@ class Pool(Executor):
     def submit(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         return self.submit_for(object(), partial(function, *args, **kwargs))
 
-    def submit_for(self, key: Hashable, function: Callable[[], T], group: str = "", owner: object = None) -> Future[T]:
+    def submit_for(
+        self, key: Hashable, function: Callable[[], T], group: Hashable = "", owner: object = None, lane: str = ""
+    ) -> Future[T]:
         """Run *function* after all earlier jobs for *key*. Raises RuntimeError if a thread cannot be started."""
         if self._pid != os.getpid():
             self._reset()  # a forked child has none of the threads
-        job = Job(key, group, owner, Future(), function)
+        job = Job(key, group, lane, owner, Future(), function)
         with self._lock:
             if key in self._behind:
                 self._behind[key].append(job)
@@ -98,7 +102,8 @@ class Pool(Executor):
     def waiting(self) -> list[Job]:
         """Return the jobs that wait for a free thread."""
         with self._lock:
-            return [job for jobs in self._ready.values() for job in jobs if not job.future.cancelled()]
+            queues = (jobs for lanes in self._ready.values() for jobs in lanes.values())
+            return [job for jobs in queues for job in jobs if not job.future.cancelled()]
 
     def unblock(self) -> None:
         """If one group has all threads, add a quarter as many for the others, until it has fewer than its share."""
@@ -130,8 +135,9 @@ class Pool(Executor):
                 self._wake()
 
     def _queue(self, job: Job) -> None:
-        if (jobs := self._ready.get(job.group)) is None:
-            jobs = self._ready[job.group] = deque()
+        lanes = self._ready.setdefault(job.group, {})
+        if (jobs := lanes.get(job.lane)) is None:
+            jobs = lanes[job.lane] = deque()
         jobs.append(job)
 
     def _take(self) -> Job | None:
@@ -143,10 +149,13 @@ class Pool(Executor):
             group = next(iter(self._ready))
             if self._running.get(group, 0) >= self.size:
                 return None
-        jobs = self._ready.pop(group)
+        lanes = self._ready.pop(group)
+        jobs = lanes.pop(next(iter(lanes)))
         job = jobs.popleft()
         if jobs:
-            self._ready[group] = jobs
+            lanes[job.lane] = jobs
+        if lanes:
+            self._ready[group] = lanes
         self._running[group] = self._running.get(group, 0) + 1
         self._owners[job.key] = job.owner
         return job

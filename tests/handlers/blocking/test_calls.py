@@ -344,3 +344,51 @@ def test_error_of_a_stopping_hook_is_not_quoted_if_it_reads_credentials(field, i
 
     assert "any label raised ValueError while stopping" in caplog.text
     assert ("hunter2" in caplog.text) == is_logged
+
+
+def log_in(threads, hook, id, **fields):
+    connect = Connect("", {}, None, WatchedHold(id, **fields))
+    return asyncio.create_task(run_app(connect.hold, "hook", threads.as_async(hook, "on_connect"), connect))
+
+
+@pytest.mark.parametrize("field", ["budget", "url", "note"])
+def test_hanging_logins_leave_threads_for_callbacks(field, unlocked):
+    """Also if each customer has its own budget or its own host."""
+
+    async def scenario():
+        threads, started = CallbackThreads(4), []
+
+        def hang(connect):
+            started.append(connect)
+            unlocked.wait()
+
+        logins = [log_in(threads, hang, f"r{n}", **{field: f"ws://customer{n}.example"}) for n in range(8)]
+        await until(lambda: len(started) == 4)
+
+        for _ in range(3):
+            assert await run(threads, lambda hold: "called", WatchedHold("healthy")) == "called"
+
+        assert len(started) == 4
+        unlocked.set()
+        await asyncio.gather(*logins)
+
+    asyncio.run(scenario())
+
+
+def test_logins_at_different_hosts_take_turns(unlocked):
+    async def scenario():
+        threads, order = CallbackThreads(1), []
+
+        def hook(connect):
+            order.append(connect.resource.id)
+            unlocked.wait()
+
+        logins = [log_in(threads, hook, "a0", url="ws://a.example")]
+        await until(lambda: order)
+        logins += [log_in(threads, hook, id, url=f"ws://{id[0]}.example") for id in ("a1", "a2", "a3", "b1")]
+        await asyncio.sleep(0)
+        unlocked.set()
+        await asyncio.gather(*logins)
+        return order
+
+    assert asyncio.run(scenario()) == ["a0", "a1", "b1", "a2", "a3"]
