@@ -30,6 +30,11 @@ def test_truncation_never_leaks_part_of_a_secret() -> None:
         assert redact(f"wrong key {KEY}!", {KEY: "{key}"}, most=most).rstrip(".!") in "wrong key {key}"
 
 
+def test_every_run_of_twelve_characters_is_redacted() -> None:
+    for start in range(len(KEY) - 11):
+        assert redact(f"bad {KEY[start : start + 12]}!", {KEY: "{key}"}) == "bad {key}!"
+
+
 @pytest.mark.parametrize(
     ("secret", "text", "shown"),
     [
