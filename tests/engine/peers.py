@@ -52,6 +52,10 @@ class Peer:
         )
 
     @property
+    def problem(self) -> str:
+        return "; ".join(map(str, self.transport.problems))
+
+    @property
     def links(self) -> list[str]:
         return sorted(self.transport.hellos())
 

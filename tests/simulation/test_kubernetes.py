@@ -42,7 +42,7 @@ def run_until(cluster: SimulatedKubernetes, condition: Callable[[], object]) -> 
 
 def problem(cluster: SimulatedKubernetes, name: str) -> str:
     node = cluster.nodes[name]._node
-    return node.engine.status().problem if node is not None else ""
+    return "; ".join(map(str, node.engine.status().problems)) if node is not None else ""
 
 
 def foundings(cluster: SimulatedKubernetes) -> list[str]:

@@ -61,11 +61,11 @@ def test_rejection_stays_in_the_status_while_the_node_reconnects():
     cluster.run(3.0)
     replica, problems = cluster.nodes["b"]._replica, set()
 
-    cluster.nodes["b"].host._engine_stepped = lambda: problems.add(replica.status.problem)
+    cluster.nodes["b"].host._engine_stepped = lambda: problems.add(replica.status.problems)
     cluster.run(10.0)
 
     (only,) = problems
-    assert "b runs on an old copy of its data directory" in only
+    assert ["b runs on an old copy of its data directory" in problem.cause for problem in only] == [True, True]
 
 
 def test_vote_of_a_stale_disk_does_not_lose_committed_entries():

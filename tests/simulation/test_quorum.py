@@ -7,6 +7,7 @@ import re
 import pytest
 
 from pydrm import ResourceManager
+from pydrm.engine.disk.slow_disk import SlowDisk
 from pydrm.monitoring.prometheus import exposed
 from pydrm.testing.simulation import SimulatedCluster
 from tests.monitoring.test_metrics import values
@@ -117,3 +118,27 @@ def test_replacing_a_voter_is_advised_only_with_quorum(wiped: str, down: str, ad
 
     assert re.findall(r"pydrm (recover|nodes replace \w)", manager(cluster, "c").status()["problem"]) == [advice]
     assert all("recover" not in manager(cluster, name).status()["problem"] for name in wiped)
+
+
+@pytest.mark.parametrize(
+    ("wiped", "down", "expected"),
+    [
+        ("", "ab", ["a, b cannot be reached", "pydrm recover"]),
+        ("a", "", ["pydrm nodes replace a"]),
+        ("ab", "", ["a's data directory", "b's data directory", "pydrm recover"]),
+        ("c", "b", ["b cannot be reached", "pydrm nodes replace c"]),
+    ],
+)
+def test_no_problem_hides_another(monkeypatch: pytest.MonkeyPatch, wiped: str, down: str, expected: list[str]):
+    cluster = holding(0)
+    monkeypatch.setattr(SlowDisk, "problem", lambda self, now: "the disk is slow")
+
+    for name in down:
+        cluster.kill(name)
+    for name in wiped:
+        cluster.wipe(name)
+        cluster.start(name)
+    cluster.run(5)
+
+    problem = manager(cluster, "c").status()["problem"]
+    assert [problem.count(text) for text in [*expected, "the disk is slow"]] == [1] * (len(expected) + 1), problem

@@ -21,12 +21,10 @@ from hashlib import blake2b
 import msgspec
 
 from pydrm.engine.links.frames import Hello
+from pydrm.engine.links.link_problems import Problem
 
 WIRE_FORMAT = 1
 WIRE_FORMAT_OLDEST = 1
-
-# Introduces a remedy that needs quorum, and ends with a voter's name. A survivor without quorum omits it in its status.
-IF_QUORUM = ". If the other voters have quorum, "
 
 
 class Formation(msgspec.Struct, frozen=True):
@@ -36,13 +34,19 @@ class Formation(msgspec.Struct, frozen=True):
     members: dict[str, str]
 
 
-def rejection_reason(mine: Hello, theirs: Hello, newest_boot: tuple[int, str] | None) -> str:
+def rejection_reason(mine: Hello, theirs: Hello, newest_boot: tuple[int, str] | None) -> Problem | None:
     """
-    Return the reason for rejecting the sender of *theirs*, or "" to accept it.
+    Return the reason for rejecting the sender of *theirs*, or None to accept it.
 
     *newest_boot* is the newest (boot, nonce) that was seen of that replica, if any. An emptied directory is another
     replica, and begins at boot 1.
     """
+    if mismatch := _mismatch(mine, theirs):
+        return Problem(mismatch)
+    return _lost_state(mine, theirs) or _old_incarnation(theirs, newest_boot)
+
+
+def _mismatch(mine: Hello, theirs: Hello) -> str:
     if common_format(mine, theirs) is None:
         return _no_common_format(mine, theirs)
     if theirs.cluster != mine.cluster:
@@ -57,11 +61,7 @@ def rejection_reason(mine: Hello, theirs: Hello, newest_boot: tuple[int, str] | 
             f"it was formed as {theirs.cluster_id}, this node as {mine.cluster_id}: another cluster of the same name. "
             f"Both may hold the same resources. Keep one: {remedy}"
         )
-    return (
-        _unformed_mismatch(mine, theirs)
-        or _lost_state_reason(mine, theirs)
-        or (_old_incarnation(theirs, newest_boot) if newest_boot is not None else "")
-    )
+    return _unformed_mismatch(mine, theirs)
 
 
 def common_format(one: Hello, other: Hello) -> int | None:
@@ -98,24 +98,25 @@ def _unformed_mismatch(mine: Hello, theirs: Hello) -> str:
     return ""
 
 
-def _lost_state_reason(mine: Hello, theirs: Hello) -> str:
+def _lost_state(mine: Hello, theirs: Hello) -> Problem | None:
     newer = max((mine, theirs), key=lambda hello: (bool(hello.cluster_id), hello.members_revision))
     bound = dict(newer.members)
     for hello in (mine, theirs):
         if hello.node in bound and bound[hello.node] != hello.replica_id:
-            return (
+            return Problem(
                 f"{hello.node}'s data directory is not the one that the cluster knows (replica {hello.replica_id}, "
                 f"known is {bound[hello.node]}); it may have forgotten votes, and so has any old copy. Start the node "
-                f"with the directory that it last used{IF_QUORUM}you can instead run on one of them: "
-                f"pydrm nodes replace {hello.node}"
+                "with the directory that it last used",
+                if_quorum=f"you can instead run on one of them: pydrm nodes replace {hello.node}",
+                isolates=hello.node == mine.node,
             )
-    return ""
+    return None
 
 
-def _old_incarnation(theirs: Hello, newest_boot: tuple[int, str]) -> str:
-    if (theirs.boot, theirs.nonce) != newest_boot and theirs.boot <= newest_boot[0]:
-        return f"it is an old incarnation of {theirs.node} (boot {theirs.boot}; already saw boot {newest_boot[0]})"
-    return ""
+def _old_incarnation(theirs: Hello, newest_boot: tuple[int, str] | None) -> Problem | None:
+    if newest_boot is None or (theirs.boot, theirs.nonce) == newest_boot or theirs.boot > newest_boot[0]:
+        return None
+    return Problem(f"it is an old incarnation of {theirs.node} (boot {theirs.boot}; already saw boot {newest_boot[0]})")
 
 
 def formation(mine: Hello, hellos: Mapping[str, Hello]) -> Formation | None:

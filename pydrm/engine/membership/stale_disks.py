@@ -37,7 +37,7 @@ from pydrm.core.state.state import State
 from pydrm.engine.disk.entries import REGULAR
 from pydrm.engine.disk.journal import Journal
 from pydrm.engine.links.frames import Append, Frame, Hello, ReplicaStatus, RequestVote, SnapshotOffer
-from pydrm.engine.links.handshake import IF_QUORUM
+from pydrm.engine.links.link_problems import Problem
 from pydrm.engine.raft.guards import LogDiverged
 from pydrm.engine.raft.raft import Raft
 from pydrm.errors import DiskFailed
@@ -90,29 +90,30 @@ class StaleDisks:
         self._confirmed_at = now
         return ConfirmLog(me.node, me.replica_id, me.nonce, applied)
 
-    def rejection_reason(self, theirs: Hello) -> str:
-        """Return the reason for rejecting the sender of *theirs*, or "" to accept it."""
+    def rejection_reason(self, theirs: Hello) -> Problem | None:
+        """Return the reason for rejecting the sender of *theirs*, or None to accept it."""
         settings = self._state.settings
         voter = settings.voter(theirs.node) if settings is not None else None
         if settings is None or voter is None or len(settings.voters) == 2:
-            return ""
+            return None
         if (theirs.cluster_id, theirs.replica_id) != (settings.cluster_id, voter.replica_id):
-            return ""
+            return None
         confirmed = self._confirmed(voter, theirs.nonce)
         if not 0 <= theirs.log_end < confirmed:
-            return ""
+            return None
         name = voter.name
         if self._me.voters_wanted:
-            return f"{name} runs on an old copy of its data directory, and has to start afresh"
-        remedy = (
-            f"{IF_QUORUM}stop {name}, empty its directory, start it, and run on one of them: pydrm nodes replace {name}"
-            if len(settings.voters) > 1
-            else f". Start {name} with the directory that it last used, or make a new cluster of the copy: "
-            "pydrm recover --force-new-cluster DATA_DIR"
-        )
-        return (
+            return Problem(f"{name} runs on an old copy of its data directory, and has to start afresh")
+        cause = (
             f"{name} runs on an old copy of its data directory: its log ends at entry {theirs.log_end}, and {name} had "
-            f"entry {confirmed}. With its vote, acknowledged data could be lost{remedy}"
+            f"entry {confirmed}. With its vote, acknowledged data could be lost"
+        )
+        if len(settings.voters) > 1:
+            remedy = f"stop {name}, empty its directory, start it, and run on one of them: pydrm nodes replace {name}"
+            return Problem(cause, if_quorum=remedy, isolates=False)
+        return Problem(
+            f"{cause}. Start {name} with the directory that it last used, or make a new cluster of the copy: "
+            "pydrm recover --force-new-cluster DATA_DIR"
         )
 
     def _confirmed(self, voter: Voter, process: str) -> int:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence, Set
+from collections.abc import Collection, Mapping, Sequence, Set
 from typing import Literal
 
 import attrs
@@ -11,7 +11,6 @@ from pydrm.core.decide.placement.isolation import VOTERS_WAIT_S, delays_failover
 from pydrm.core.state.records.nodes import NodeState, Role
 from pydrm.core.state.state import State
 from pydrm.engine import EngineStatus
-from pydrm.engine.links.handshake import IF_QUORUM
 
 _VoterState = Literal["down", "stopping", "unreachable"]
 
@@ -88,17 +87,24 @@ class Quorum:
         return f"quorum would be lost: {_needed(voters)} of {voters} voters must be running{others}"
 
 
-def lost_quorum(me: str, status: EngineStatus) -> str:
-    """Return the cause and the remedy if the node *me* reaches too few named voters for a quorum, or ""."""
-    missing = sorted({*status.voters} - {me, *status.linked})
-    is_short = bool(missing) and len(status.voters) - len(missing) < _needed(len(status.voters))
-    if status.has_majority or not status.formed or not is_short:
-        return ""
-    cause, _, remedy = status.problem.partition(IF_QUORUM)
-    if cause and (not remedy or remedy.endswith(f" {me}")):
-        return ""  # the fault may be this node's own, while the others have quorum
-    causes = "; ".join(filter(None, [f"{', '.join(missing)} cannot be reached", cause]))
-    return f"{causes}. If the quorum is lost permanently, stop all nodes and run `pydrm recover DATA_DIR` on a voter"
+def why_no_quorum(me: str, status: EngineStatus, peers: Collection[str], *, identical: bool) -> list[str]:
+    """Return the causes and remedies if the node *me* has no quorum, followed by the engine's other problems."""
+    problems = [str(problem) for problem in status.problems]
+    # The fault may be this node's own, while the others have quorum.
+    may_be_isolated = any(problem.isolates for problem in status.problems)
+    if status.has_majority or (identical and may_be_isolated):
+        return problems
+    missing = {*(status.voters or peers)} - {me, *status.linked}
+    is_lost = status.formed and missing and len(status.voters) - len(missing) < _needed(len(status.voters))
+    if is_lost and not identical and not may_be_isolated:
+        causes = "; ".join([_unreachable(missing), *(problem.cause for problem in status.problems if problem.peer)])
+        remedy = "If the quorum is lost permanently, stop all nodes and run `pydrm recover DATA_DIR` on a voter"
+        return [f"{causes}. {remedy}", *(str(problem) for problem in status.problems if not problem.peer)]
+    if silent := missing - {problem.peer for problem in status.problems}:
+        return [_unreachable(silent), *problems]
+    if missing:
+        return problems
+    return ["no leader is elected" if status.formed else "the cluster is not formed yet", *problems]
 
 
 def missing_votes(state: State) -> dict[str, str]:
@@ -127,6 +133,10 @@ def delayed_failovers(state: State, quorum: Quorum) -> list[str]:
         for name, why in quorum.unavailable.items()
         if why == "unreachable" and delays_failover(state, name)
     ]
+
+
+def _unreachable(names: Set[str]) -> str:
+    return f"{', '.join(sorted(names))} cannot be reached"
 
 
 def _needed(voters: int) -> int:

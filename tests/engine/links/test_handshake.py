@@ -5,11 +5,16 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from pydrm.engine.links import handshake
 from pydrm.engine.links.frames import Hello
-from pydrm.engine.links.handshake import WIRE_FORMAT, Formation, common_format, formation, rejection_reason
+from pydrm.engine.links.handshake import WIRE_FORMAT, Formation, common_format, formation
 
 VOTERS = ("a", "b", "c")
 MEMBERS = (("a", "replica-a"), ("b", "replica-b"), ("c", "replica-c"))
+
+
+def rejection_reason(mine: Hello, theirs: Hello, newest_boot: tuple[int, str] | None) -> str:
+    return str(handshake.rejection_reason(mine, theirs, newest_boot) or "")
 
 
 def hello(node: str, **fields: object) -> Hello:

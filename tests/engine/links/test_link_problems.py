@@ -6,7 +6,7 @@ import logging
 
 import pytest
 
-from pydrm.engine.links.link_problems import LinkProblems
+from pydrm.engine.links.link_problems import LinkProblems, Problem
 
 
 class Clock:
@@ -59,24 +59,24 @@ def test_untrusted_text_is_truncated_and_cannot_inject_log_lines(clock: Clock, c
     problems = LinkProblems(clock)
     text = "refused b: \n2031-01-01 ERROR all is lost\x1b[2J" + "x" * 20_000
     problems.log(("b", "why"), text)
-    problems.record("b", text)
+    problems.record("b", Problem(text))
 
-    for shown in (caplog.messages[0], problems.newest):
+    for shown in (caplog.messages[0], *map(str, problems.current)):
         assert shown.startswith("refused b: ?2031-01-01 ERROR all is lost?[2Jxxx")
         assert len(shown) == 500
 
 
-def test_status_shows_the_newest_unresolved_problem(clock: Clock):
+def test_status_shows_the_unresolved_problem_of_each_peer(clock: Clock):
     """Regardless of what was already logged."""
     problems = LinkProblems(clock)
-    problems.record("b", "b is wrong")
-    problems.record("c", "c is wrong")
-    problems.record("b", "b is still wrong")
-    seen = [problems.newest, "b" in problems]
+    problems.record("c", Problem("c is wrong"))
+    problems.record("b", Problem("b is wrong"))
+    problems.record("b", Problem("b is still wrong"))
+    seen = [[*map(str, problems.current)], "b" in problems]
     problems.settled("b")
-    seen += [problems.newest, "b" in problems]
+    seen += [[*map(str, problems.current)], "b" in problems]
     problems.settled("b")
     problems.settled("c")
-    seen.append(problems.newest)
+    seen.append(problems.current)
 
-    assert seen == ["b is still wrong", True, "c is wrong", False, ""]
+    assert seen == [["b is still wrong", "c is wrong"], True, ["c is wrong"], False, []]

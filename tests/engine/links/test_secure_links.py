@@ -164,9 +164,9 @@ async def test_a_bad_certificate_is_refused_and_both_sides_log_it_once(
     async with running(a, b):
         await until(lambda: any(found in message for message in warnings(caplog)))
         await until(lambda: any(told in message for message in warnings(caplog)))
-        await until(lambda: f"this node's certificate ({certificates.files('b').cert})" in b.transport.problem)
+        await until(lambda: f"this node's certificate ({certificates.files('b').cert})" in b.problem)
         if dials[0]:
-            await until(lambda: found in a.transport.problem)
+            await until(lambda: found in a.problem)
             await until(lambda: any(one.startswith("rejected 'b' of 127.0.0.1: its") for one in warnings(caplog)))
         if dials[1]:
             await until(lambda: any(one.startswith("a rejected this node: this") for one in warnings(caplog)))
@@ -178,7 +178,7 @@ async def test_a_bad_certificate_is_refused_and_both_sides_log_it_once(
 
         certificates.make("b")
         await exchange(a, b)
-        assert a.transport.problem == b.transport.problem == ""
+        assert a.problem == b.problem == ""
 
 
 @on_a_loop
@@ -191,10 +191,10 @@ async def test_wrong_node_at_an_address_is_rejected_by_its_certificate(
     a = Peer("a", mixed_up, "ab", security=certificates.security("a"))
     c = secured("c", addresses, certificates, dials="ac")
     async with running(a, c):
-        await until(lambda: a.transport.problem)
+        await until(lambda: a.problem)
         reason = "its certificate is for node 'c', cluster 'orders'; 'b' was expected there"
 
-        assert a.transport.problem == f"cannot connect to b: {reason}"
+        assert a.problem == f"cannot connect to b: {reason}"
         assert "b" not in a.links
 
 
@@ -208,7 +208,7 @@ async def test_node_name_must_match_its_certificate(
     b.hello = hello(lies, address=addresses["b"])
     async with running(a, b):
         reason = f"it claims to be {lies!r}, but its certificate is for node 'b'"
-        await until(lambda: b.transport.problem == f"a rejected this node: {reason}")
+        await until(lambda: b.problem == f"a rejected this node: {reason}")
 
         assert a.links == b.links == []
         assert f"rejected {lies!r} of 127.0.0.1: {reason}" in warnings(caplog)
@@ -223,7 +223,7 @@ async def test_a_node_of_another_cluster_of_the_same_ca_is_refused(
     a = secured("a", addresses, certificates, "ab")
     b = Peer("b", addresses, "ab", cluster="invoices", security=certificates.security("b", by=other))
     async with running(a, b):
-        await until(lambda: a.transport.problem and b.transport.problem)
+        await until(lambda: a.problem and b.problem)
         await until(lambda: len(warnings(caplog)) >= 2)
 
         assert a.links == b.links == []
@@ -282,9 +282,9 @@ async def test_a_node_with_tls_and_one_without_tell_each_other_what_is_missing(
 
         assert a.links == b.links == []
         if dials[0]:
-            await until(lambda: a.transport.problem == f"cannot connect to b: {with_tls}")
+            await until(lambda: a.problem == f"cannot connect to b: {with_tls}")
         if dials[1]:
-            await until(lambda: b.transport.problem == f"cannot connect to a: {without}")
+            await until(lambda: b.problem == f"cannot connect to a: {without}")
         await asyncio.sleep(0.1)
         assert len(warnings(caplog)) == len(set(warnings(caplog)))
 
@@ -489,7 +489,7 @@ async def test_non_loopback_peer_is_not_dialled_without_tls(
             "b is at 10.0.0.1:7001, not on loopback: set tls_cert, tls_key and tls_ca",
             "c is at c.example:7001, not on loopback: set tls_cert, tls_key and tls_ca",
         ]
-        assert a.transport.problem in warnings(caplog)
+        assert a.problem == "; ".join(sorted(warnings(caplog)))
         assert dialled == []
 
 

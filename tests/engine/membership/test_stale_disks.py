@@ -44,7 +44,7 @@ def test_voter_with_a_log_shorter_than_it_confirmed_is_rejected(log_end: int, re
 
     rejection_reason = StaleDisks(hello(state, "b"), state).rejection_reason(hello(state, "a", log_end=log_end))
 
-    assert rejection_reason.startswith("a runs on an old copy of its data directory") is refused
+    assert str(rejection_reason).startswith("a runs on an old copy of its data directory") is refused
     assert bool(rejection_reason) is refused
 
 
@@ -54,7 +54,7 @@ def test_confirmation_by_the_same_process_is_not_evidence_of_a_stale_disk():
 
     theirs = hello(state, "a", log_end=6, nonce="former process")
 
-    assert StaleDisks(hello(state, "b"), state).rejection_reason(theirs) == ""
+    assert StaleDisks(hello(state, "b"), state).rejection_reason(theirs) is None
 
 
 def test_uncommitted_confirmation_after_a_no_op_counts():
@@ -67,7 +67,7 @@ def test_uncommitted_confirmation_after_a_no_op_counts():
 
     disks.read(journal)
 
-    assert "a had entry 9" in disks.rejection_reason(hello(state, "a", log_end=8))
+    assert "a had entry 9" in str(disks.rejection_reason(hello(state, "a", log_end=8)))
 
 
 def test_identical_replica_on_an_old_copy_needs_no_command():
@@ -75,7 +75,7 @@ def test_identical_replica_on_an_old_copy_needs_no_command():
 
     disks = StaleDisks(hello(state, "b", voters_wanted=3), state)
 
-    assert disks.rejection_reason(hello(state, "a", log_end=6)).endswith("has to start afresh")
+    assert str(disks.rejection_reason(hello(state, "a", log_end=6))).endswith("has to start afresh")
 
 
 # --- copies with an old voter list -----------------------------------------------------------------------------------
