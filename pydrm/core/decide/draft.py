@@ -6,9 +6,12 @@ from msgspec.structs import replace
 
 from pydrm.core.decide.handoff import Context, Trigger, after
 from pydrm.core.decide.protocol import protocol_active
+from pydrm.core.protocol_history import Since
 from pydrm.core.state.changes import (
     AssignmentChanged,
     AssignmentDropped,
+    BudgetChanged,
+    BudgetDropped,
     Cause,
     Change,
     CheckpointDropped,
@@ -22,6 +25,7 @@ from pydrm.core.state.changes import (
 from pydrm.core.state.event_store import CLEANUP_EVENTS_MAX
 from pydrm.core.state.event_store_changes import SubscriptionEnded
 from pydrm.core.state.records.assignments import Assignment, AssignmentKey, Holder, Phase
+from pydrm.core.state.records.budgets import split_scope
 from pydrm.core.state.records.checkpoints import Checkpoint, KeptCheckpoint
 from pydrm.core.state.records.definitions import Definition, Record
 from pydrm.core.state.records.failures import Failing
@@ -50,6 +54,7 @@ class Draft:
         self._kept: dict[str, KeptCheckpoint | None] = {}
         self._failing: dict[str, Failing | None] = {}
         self._ended: dict[str, None] = {}
+        self._own_cooldowns: dict[str, list[str]] | None = None
 
     def number(self) -> int:
         """Allocate a new fencing token, ticket or revision."""
@@ -98,6 +103,13 @@ class Draft:
         return key in self._assignments
 
     def define(self, record: Record) -> None:
+        old = self.record(record.definition.id)
+        if (
+            old is not None
+            and old.revision != record.revision
+            and (old.following or old.definition != record.definition)
+        ):
+            self._end_own_cooldowns(old.definition)
         self._records[record.definition.id] = record
         self.changes.append(Defined(record))
         if not (record.following or record.definition).topics:
@@ -138,6 +150,7 @@ class Draft:
         if new is None:
             self._assignments[key] = self._records[key[0]] = None
             self._retire_checkpoint(key)
+            self._end_own_cooldowns(definition)
             self.changes.append(AssignmentDropped(*key))
             self.changes.append(Undefined(key[0]))
             return True
@@ -189,6 +202,22 @@ class Draft:
     def _keep(self, kept: KeptCheckpoint) -> None:
         self._kept[kept.resource] = kept
         self.changes.append(CheckpointKept(kept))
+
+    def _end_own_cooldowns(self, definition: Definition) -> None:
+        """End the cooldowns that concern only *definition*. Its successor may have other credentials."""
+        if not self.protocol_active(Since.CHANGE_ENDS_COOLDOWN):
+            return
+        if self._own_cooldowns is None:
+            self._own_cooldowns = {}
+            for name in self._state.in_cooldown:
+                self._own_cooldowns.setdefault(split_scope(name)[0], []).append(name)
+        for name in sorted(self._own_cooldowns.pop(definition.id, ())):
+            budget = self._state.budgets.get(name)
+            # A group may be named after an email address.
+            if budget is not None and budget.cooldowns and name != definition.group:
+                self.changes.append(
+                    BudgetChanged(replace(budget, cooldowns=())) if budget.limits else BudgetDropped(name)
+                )
 
     def _retire_checkpoint(self, key: AssignmentKey) -> None:
         """Drop the checkpoint of a resource whose removal is complete, and store it if it is to be kept."""

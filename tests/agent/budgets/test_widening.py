@@ -8,7 +8,7 @@ import pytest
 from aiohttp import web
 
 from pydrm import Hold, HttpPoll, Resource, ResourceManager, Temporary, Webhook
-from pydrm.agent.budgets.limiter import Gate, Limiter, has_own_credentials
+from pydrm.agent.budgets.limiter import SHARED_MAX_S, Gate, Limiter, has_own_credentials
 from pydrm.agent.budgets.widening import ESCALATED_COOLDOWN_S, SCOPES
 from tests.agent.agent_cluster import Actor, AgentCluster, run_scenario
 from tests.agent.budgets.test_limiter import API, Clock, limiter
@@ -210,3 +210,56 @@ def test_rate_limits_of_several_resources_with_a_hook_delay_new_ones(group: str)
         leading.cancel()
 
     run_scenario(scenario)
+
+
+@pytest.mark.parametrize("group", [API, ""], ids=["host as group", "no group"])
+def test_long_delay_stops_the_host_for_a_minute_and_the_rejected_resource_in_full(group: str) -> None:
+    async def scenario() -> None:
+        agents, actor = AgentCluster(), limited_host({"greedy"})
+        leading, first = agents.lead(every_s=1), agents.add_node("a", actor)
+        agents.add("greedy", group=group)
+        await asyncio.sleep(1)
+        agents.add_node("b", actor)
+        first.expire()
+        agents.add("modest", group=group)
+        await asyncio.sleep(SHARED_MAX_S - 5)
+        assert actor.runs["modest"] == 0
+
+        await asyncio.sleep(10)
+        assert agents.is_open("modest")
+        await asyncio.sleep(HOUR_S - 100)
+        assert (agents.claim("greedy").node, actor.runs["greedy"]) == ("b", 1)
+
+        # Being rejected again doesn't stop the others.
+        await asyncio.sleep(HOUR_S + 45)
+        assert actor.runs["greedy"] == 3
+        assert list(agents.state.budgets) == [f"greedy@{API}"]
+        leading.cancel()
+
+    run_scenario(scenario)
+
+
+def test_ban_of_the_address_rejects_each_resource_once() -> None:
+    async def scenario() -> None:
+        ids = [f"r{number}" for number in range(10)]
+        agents, actor = AgentCluster(), limited_host(set(ids))
+        leading = agents.lead(every_s=1)
+        agents.add_node("a", actor)
+        agents.add(*ids, group=API)
+        await asyncio.sleep(HOUR_S / 2)
+
+        assert [actor.runs[id] for id in ids] == [1] * 10
+        leading.cancel()
+
+    run_scenario(scenario)
+
+
+@pytest.mark.parametrize(("third_party", "is_named"), [("", False), (API, True)], ids=["custom kind", "budget field"])
+def test_group_that_the_application_chose_waits_in_full(third_party: str, is_named: bool) -> None:
+    subject = limiter(clock := Clock())
+    ann, bob = (subject.gate((id, 0), ord(id), API, None, third_party, names_group=is_named) for id in "ab")
+
+    ann.start_cooldown(HOUR_S, "429")
+    clock.time += HOUR_S - 1
+
+    assert bob.in_cooldown

@@ -299,6 +299,33 @@ def test_cooldown_applies_to_a_group_without_a_limit() -> None:
     assert dict(c.state.budgets) == {}
 
 
+@pytest.mark.parametrize("protocol", [6, 7])
+@pytest.mark.parametrize(
+    ("commands", "ends"),
+    [
+        ([add("ann", url="paid", group="ann@shop.example")], True),
+        ([remove("ann")], True),
+        ([remove("ann"), add("ann", group="ann@shop.example")], True),
+        ([add("ann", group="ann@shop.example")], False),
+        ([add("ann", weight=2, group="ann@shop.example")], False),
+    ],
+    ids=["changed", "removed", "removed and added", "unchanged", "only its weight"],
+)
+def test_changed_or_removed_definition_ends_its_own_cooldown(protocol, commands, ends) -> None:
+    c = timed_cluster(1, protocol=protocol)
+    c.apply(add("ann", group="ann@shop.example"))
+    others = {"api.example.com", "bob@api.example.com", "ann@shop.example"}
+    for name in (*others, "ann@api.example.com"):
+        c.start_cooldown(name, 3_600_000)
+
+    for command in commands:
+        c.apply(command)
+    c.settle()
+
+    assert set(c.state.budgets) - others == (set() if ends and protocol == 7 else {"ann@api.example.com"})
+    assert others <= set(c.state.budgets)
+
+
 def test_drain_cost_is_independent_of_the_number_of_cooldowns() -> None:
     """A large provider's outage puts thousands of hosts in cooldown. Nodes must not miss renewals meanwhile."""
 

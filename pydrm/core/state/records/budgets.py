@@ -67,6 +67,12 @@ class Budget(msgspec.Struct, frozen=True, gc=False, array_like=True):
         )
 
 
+def split_scope(name: str) -> tuple[str, str]:
+    """Return the resource and the third party of a cooldown named "ID@HOST". The resource of any other is ""."""
+    resource, _, third_party = name.rpartition("@")
+    return resource, third_party
+
+
 def host_of(third_party: str) -> str:
     """Return the host part of a cooldown key such as "api.example.com:8443"."""
     host = third_party.rpartition(":")[0]
