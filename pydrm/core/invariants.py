@@ -25,7 +25,7 @@ from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.records.budgets import host_of
 from pydrm.core.state.records.capabilities import CAPACITY_ONE
 from pydrm.core.state.records.definitions import SuspensionCause
-from pydrm.core.state.records.events import DeliveryState, is_defunct
+from pydrm.core.state.records.events import DeliveryState, is_defunct, is_stalled
 from pydrm.core.state.records.nodes import NodeState
 from pydrm.core.state.records.tables import KeptTable
 from pydrm.core.state.state import State
@@ -223,11 +223,14 @@ def _event_store_matches_records(state: State) -> Iterator[str]:
     for record in state.records.values():
         fresh.follow(record)
     for name in fresh.topics.patterns:
-        fresh.set_defunct(name, defunct=is_defunct(state.records.get(name), state.checkpoints.get((name, 0))))
-    for name in ("references", "payload_bytes", "dead_on", "defunct"):
+        health = state.records.get(name), state.checkpoints.get((name, 0))
+        fresh.set_defunct(name, defunct=is_defunct(*health))
+        fresh.set_stalled(name, stalled=is_stalled(*health, state.failing.get(name)))
+    active = ("stalled", "active", "active_bytes", "active_deliveries")
+    for name in ("references", "payload_bytes", "dead_on", "defunct", *active):
         if getattr(kept, name) != getattr(fresh, name):
             yield f"event_store.{name} is {_short(getattr(kept, name))}, should be {_short(getattr(fresh, name))}"
-    for name in ("backlog_lengths", "backlog_bytes", "defunct_lengths", "defunct_bytes"):
+    for name in (f"{which}_{size}" for which in ("backlog", "defunct", "stalled") for size in ("lengths", "bytes")):
         ranking, expected = vars(getattr(kept, name)), vars(getattr(fresh, name))
         if ranking != expected:
             yield f"event_store.{name} is {_short(ranking)}, should be {_short(expected)}"

@@ -10,7 +10,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import assert_never
 
 from pydrm.core.state.event_store_changes import (
@@ -27,7 +27,7 @@ from pydrm.core.state.event_store_changes import (
 from pydrm.core.state.indexes.backlogs import Ranking
 from pydrm.core.state.indexes.topics import TopicIndex
 from pydrm.core.state.records.definitions import Record
-from pydrm.core.state.records.events import Cleanup, Delivery, DeliveryKey, Event, Overflow, Published
+from pydrm.core.state.records.events import Cleanup, Delivery, DeliveryKey, DeliveryState, Event, Overflow, Published
 from pydrm.core.tables.table import GroupedTable, ShortTable, Table
 
 CLEANUP_EVENTS_MAX = 500
@@ -48,6 +48,9 @@ class EventStore:
         backlog_lengths, backlog_bytes: The number and the payload size of the deliveries that are not dead letters.
         defunct: The subscriptions that lose deliveries first; see `is_defunct`.
         defunct_lengths, defunct_bytes: Their backlogs alone.
+        stalled, stalled_lengths, stalled_bytes: The same for those that are failing or paused; see `is_stalled`.
+        active: By event, the number of deliveries in the backlogs that are not stalled.
+        active_bytes, active_deliveries: The payload size of these events, and the number of these deliveries.
         references: The number of deliveries and cleanups that refer to each event.
         payload_bytes: The size of all payloads.
         dead: The keys of the dead letters by `Delivery.died`, oldest first.
@@ -66,6 +69,11 @@ class EventStore:
         self.defunct: dict[str, None] = {}
         self.defunct_lengths = Ranking()
         self.defunct_bytes = Ranking()
+        self.stalled: dict[str, None] = {}
+        self.stalled_lengths = Ranking()
+        self.stalled_bytes = Ranking()
+        self.active: dict[int, int] = {}
+        self.active_bytes = self.active_deliveries = 0
         self.references: dict[int, int] = {}
         self.payload_bytes = 0
         self.dead: dict[int, DeliveryKey] = {}
@@ -94,7 +102,7 @@ class EventStore:
         return self.backlog_lengths.sizes.get(resource, 0)
 
     def dropped(self, resource: str) -> int:
-        """Return how many deliveries of a subscription were dropped because the store was full."""
+        """Return how many deliveries of a subscription were dropped for lack of room."""
         overflow = self.overflows.get(resource)
         return overflow.dropped if overflow is not None else 0
 
@@ -144,6 +152,18 @@ class EventStore:
             del self.defunct[resource]
             self.defunct_lengths.drop(resource)
             self.defunct_bytes.drop(resource)
+
+    def set_stalled(self, resource: str, *, stalled: bool) -> None:
+        if stalled and resource not in self.stalled:
+            self.stalled[resource] = None
+            self.stalled_lengths.add(resource, self.backlog(resource))
+            self.stalled_bytes.add(resource, self.backlog_bytes.sizes.get(resource, 0))
+            self._count_active(self._waiting_events(resource), -1)
+        elif not stalled and resource in self.stalled:
+            del self.stalled[resource]
+            self.stalled_lengths.drop(resource)
+            self.stalled_bytes.drop(resource)
+            self._count_active(self._waiting_events(resource), 1)
 
     def keep(self, event: Event) -> None:
         """Add an event. Like `put` and `add_cleanup`, this is also called by `sections`."""
@@ -196,12 +216,36 @@ class EventStore:
         if resource in self.defunct:
             self.defunct_lengths.add(resource, change)
             self.defunct_bytes.add(resource, size)
+        if resource in self.stalled:
+            self.stalled_lengths.add(resource, change)
+            self.stalled_bytes.add(resource, size)
+        else:
+            self._count_active((number,), change)
+
+    def _waiting_events(self, resource: str) -> list[int]:
+        return [one.event for one in self.of(resource) if one.state is not DeliveryState.DEAD]
+
+    def _count_active(self, numbers: Sequence[int], change: int) -> None:
+        self.active_deliveries += change * len(numbers)
+        active = self.active
+        for number in numbers:
+            before = active.get(number, 0)
+            if before + change:
+                active[number] = before + change
+            else:
+                del active[number]
+            if not before or not before + change:
+                self.active_bytes += change * len(self.events[number].payload)
 
     def _end(self, resource: str, number: int) -> int:
+        if resource not in self.stalled:
+            self._count_active(self._waiting_events(resource), -1)
         deliveries = self.by_subscription.drop_group(resource)
         assert deliveries is not None
         for ranking in (self.backlog_lengths, self.backlog_bytes, self.defunct_lengths, self.defunct_bytes):
             ranking.drop(resource)
+        self.stalled_lengths.drop(resource)
+        self.stalled_bytes.drop(resource)
         if self.dead_on.get(resource):
             for delivery in deliveries.values():
                 if delivery.died:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import random
+
 import msgspec
 import pytest
 
@@ -10,6 +12,7 @@ from pydrm.core.commands.event_store import DiscardDeliveries, DiscardWaiting, P
 from pydrm.core.commands.resources import PauseResources, RemoveResources, ResumeResources
 from pydrm.core.decide import event_store as deciding
 from pydrm.core.machine import decide
+from pydrm.core.state.event_store_changes import OverflowCounted
 from pydrm.core.state.history import Happened
 from pydrm.core.state.records import events
 from pydrm.core.state.responses import Done, Reason, Rejected
@@ -348,3 +351,148 @@ def test_event_names_its_receiver_only_since_protocol_6():
     assert before.do(command).reason is Reason.UNSUPPORTED
     assert [built.do(command), built.do(command)] == [Done(created=1)] * 2
     assert (backlog(before, "r").count("test"), backlog(built, "r").count("test")) == (0, 2)
+
+
+# --- since protocol 7
+
+
+def kill(built: Cluster, name: str) -> None:
+    """Publish an event for *name*, which becomes a dead letter."""
+    publish(built, f"{name}-dead{built.state.next_number}", name)
+    event = built.state.event_store.of(name)[-1].event
+    claim(built, name, event=event)
+    settle(built, Verdict.DEAD, name, event=event)
+
+
+def stall(built: Cluster, name: str, how: str) -> None:
+    if how == "paused":
+        built.do(PauseResources((name,), "maintenance"))
+    else:
+        fail_for(built, name, 5)
+
+
+def fill(built: Cluster) -> float:
+    return event_store_of(built.state.event_store)["fill"]
+
+
+@pytest.mark.parametrize(("protocol", "waiting"), [(6, 2), (7, 5)])
+def test_backlog_has_no_limit_of_its_own(monkeypatch, protocol, waiting):
+    monkeypatch.setattr(events, "BACKLOG_MAX", 2)
+
+    store = with_backlogs(protocol, bulk=5).state.event_store
+
+    assert (store.backlog("bulk"), len(store.dead)) == (waiting, 5 - waiting)
+
+
+@pytest.mark.parametrize(("limit", "value"), [("DEAD_MAX", 2), ("EVENTS_MAX", 2)])
+@pytest.mark.parametrize(("protocol", "counted"), [(6, 0), (7, 3)])
+def test_dropped_dead_letters_are_counted(monkeypatch, limit, value, protocol, counted):
+    monkeypatch.setattr(events, limit, value)
+    built = with_backlogs(protocol, r=0)
+
+    for _ in range(5):
+        kill(built, "r")
+
+    store = built.state.event_store
+    assert (len(store.dead), store.dropped("r"), store.dropped(events.ALL_SUBSCRIPTIONS)) == (2, counted, counted)
+
+
+def test_dead_letter_that_a_claim_displaces_is_counted(monkeypatch):
+    monkeypatch.setattr(events, "DEAD_MAX", 1)
+    built = with_backlogs(7, r=0)
+    kill(built, "r")
+    publish(built, "unknown", "r")
+    claim(built, once=True)
+
+    claim(built)
+
+    assert (backlog(built, "r"), built.state.event_store.dropped("r")) == (["unknown"], 1)
+
+
+@pytest.mark.parametrize(("limit", "value"), LIMITS)
+@pytest.mark.parametrize("how", ["paused", "failing"])
+@pytest.mark.parametrize(("protocol", "left"), [(6, 0), (7, 2)])
+def test_dead_receiver_does_not_displace_the_dead_letters_of_others(monkeypatch, limit, value, how, protocol, left):
+    monkeypatch.setattr(events, limit, value)
+    built = with_backlogs(protocol, other=0, dead=0)
+    for name in ("other", "other", "dead"):
+        kill(built, name)
+    stall(built, "dead", how)
+    built.state = through_bytes(built.state)
+
+    responses = [publish(built, f"e{number}", "dead") for number in range(20)]
+
+    assert responses == [Done(created=1)] * 20
+    assert len(backlog(built, "other")) == left
+    assert backlog(built, "dead") == [f"e{number}" for number in range(8 + left, 20)]
+    assert fill(built) == 0
+
+
+@pytest.mark.parametrize(("limit", "value"), LIMITS)
+def test_stalled_backlog_within_its_share_outlasts_dead_letters(monkeypatch, limit, value):
+    monkeypatch.setattr(events, limit, value)
+    built = with_backlogs(7, other=0, paused=4, bulk=7)
+    kill(built, "other")
+    stall(built, "paused", "paused")
+
+    changes = decide(built.state, Publish("next", "bulk", b"{}", "")).changes
+
+    assert [
+        (one.overflow.resource, one.only_dead) for one in changes if isinstance(one, OverflowCounted) and one.reported
+    ] == [("other", True)]
+
+
+def test_dead_receivers_that_share_events_lose_only_the_oldest(monkeypatch):
+    monkeypatch.setattr(events, "EVENTS_MAX", 20)
+    built, names = with_backlogs(7), numbered(4)
+    subscribe(built, *names)
+    built.do(PauseResources(tuple(names)))
+
+    for number in range(22):
+        publish(built, f"e{number}")
+
+    assert {tuple(backlog(built, name)) for name in names} == {tuple(f"e{number}" for number in range(2, 22))}
+
+
+def test_many_stalled_backlogs_within_their_share_leave_steps_to_make_room(monkeypatch):
+    monkeypatch.setattr(events, "EVENTS_MAX", 22)
+    monkeypatch.setattr(deciding, "STEPS_MAX", 2)
+    built = with_backlogs(7, bulk=12, **dict.fromkeys(numbered(10), 1))
+    built.do(PauseResources(tuple(numbered(10))))
+
+    assert publish(built, "next", "bulk") == Done(created=1)
+    assert len(built.state.event_store.events) == 22
+
+
+@pytest.mark.parametrize(("failing_s", "expected"), [(0, 0.25), (9, 0.25), (10, 0)])
+def test_receiver_that_has_worked_counts_in_the_fill_level_despite_brief_failures(monkeypatch, failing_s, expected):
+    monkeypatch.setattr(events, "EVENTS_MAX", 12)
+    built = with_backlogs(7, limited=3)
+
+    built.save("limited", encode_checkpoint({"failing_s": failing_s, "accepted": 1}))
+
+    assert fill(built) == expected
+
+
+@pytest.mark.parametrize(("limit", "value"), [("EVENTS_MAX", 40), ("DELIVERIES_MAX", 40), ("PAYLOADS_BYTES_MAX", 80)])
+@pytest.mark.parametrize("seed", range(4))
+def test_publisher_that_watches_the_fill_level_loses_nothing(monkeypatch, limit, value, seed):
+    """It is not held up by the backlogs of others, and no event is rejected."""
+    monkeypatch.setattr(events, limit, value)
+    draw, built = random.Random(seed), with_backlogs(7)
+    built.checked = False
+    for name in ("working", "paused", "failing"):
+        subscribe(built, name, topics=(name, "all"))
+    for name in ("paused", "failing"):
+        stall(built, name, name)
+
+    topics = ["paused", "failing"]
+    for number in range(200):
+        if number == 30 * seed:
+            topics += ["working", "all"]
+        if fill(built) < 0.9:
+            assert isinstance(publish(built, f"e{number}", draw.choice(topics)), Done)
+
+    store = built.state.event_store
+    assert store.dropped("working") == 0
+    assert store.backlog("working") >= 12
