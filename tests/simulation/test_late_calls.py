@@ -133,18 +133,35 @@ def test_events_of_the_last_nodes_are_delivered_after_a_kill_and_a_restart(nodes
 
 
 @pytest.mark.parametrize("directories", [False, True])
-def test_last_replicas_accept_events_only_if_they_can_keep_them(directories):
+def test_last_replicas_reject_events_until_a_successor_joins(directories):
+    """Their directories may be deleted with them."""
     cluster = with_webhook(deployed(directories=directories))
     old, resources = list(cluster.nodes), holders(cluster)
 
     signal(cluster, *old)
     cluster.run(2.0)
 
-    assert [publishes(cluster, name) for name in old] == [directories] * 3
+    assert [publishes(cluster, name) for name in old] == [False] * 3
     new = cluster.start_pod()
     until(cluster, lambda: holders(cluster) == dict.fromkeys(resources, new) and cluster.voting() == [new])
     assert [publishes(cluster, name) for name in old] == [True] * 3
     until(cluster, lambda: len(cluster.receiver.arrived) == len(cluster.published))
+
+
+@pytest.mark.parametrize("directories", [False, True])
+def test_last_voter_counts_the_waiting_events(directories, caplog):
+    cluster = with_webhook(deployed(pods=1, voters=1, directories=directories))
+    (name,) = cluster.nodes
+    cluster.add(cluster.webhook("second", once=False), via=name)
+    cluster.receiver_refuses()
+    cluster.run(1.0)
+    assert [publishes(cluster, name) for _ in range(3)] == [True] * 3
+
+    cluster.interrupt(name)
+    until(cluster, lambda: name not in cluster.nodes, within=21.0)
+
+    (message,) = [record.message for record in caplog.records if "is the last voter" in record.message]
+    assert ". Its state has 3 undelivered events" in message
 
 
 @pytest.mark.parametrize("leads", [False, True])
