@@ -29,16 +29,6 @@ WORKING_SPACING_S = 1.0
 _SOON_S = 0.002
 
 
-def has_schedule(kind: str) -> bool:
-    """Return whether resources of *kind* wait for a time that also applies to their next holder."""
-    return kind in ("http_poll", "webhook")
-
-
-def is_connectionless(kind: str) -> bool:
-    """Return whether resources of *kind* have no connection to replace, so that `reconnect` only ends their wait."""
-    return has_schedule(kind) or kind.startswith("source.")
-
-
 # Each hold has one, so exclude it from garbage collection.
 class EarlyAttempts(msgspec.Struct, gc=False):
     """
