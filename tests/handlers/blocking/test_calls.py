@@ -85,7 +85,7 @@ def test_release_withdraws_a_hook_that_waits_for_a_thread(unlocked):
         second = run(threads, called.append, hold)
         await until(lambda: hold.shown)
 
-        hold._state.running_call.close()
+        hold._calls.close()
 
         with pytest.raises(Releasing):
             await second
