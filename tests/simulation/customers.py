@@ -183,9 +183,9 @@ class Customers(SimulatedCluster):
             await self.third_party.leave(host)
             await customer.connect(host.name)
 
-        hold._state.probe = connect
+        hold._attempts.connecting(connect)
         await connect()
-        hold._state.probe = None
+        hold._attempts.connected()
         reply = customer.reply(host.name)
         if reply.status == 200:
             customer.served[hold.resource.id].append(self.scheduler.now)

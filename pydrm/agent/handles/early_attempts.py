@@ -52,9 +52,14 @@ class EarlyAttempts(msgspec.Struct, gc=False):
         self.is_wanted, self._spacing_s = True, WORKING_SPACING_S if works else SPACING_S
         self._schedule()
 
-    def served(self) -> None:
-        """Record that an attempt is beginning anyway."""
-        self.is_wanted = False
+    def served(self) -> bool:
+        """Record that an attempt is beginning anyway. Return whether a request was waiting for one."""
+        was_wanted, self.is_wanted = self.is_wanted, False
+        return was_wanted
+
+    def skip_wait(self) -> None:
+        """Record that the next attempt follows without a wait."""
+        self.is_early = False
 
     def postpone(self, seconds: float) -> None:
         """Allow no early attempt for *seconds*."""

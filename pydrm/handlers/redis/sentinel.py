@@ -134,7 +134,7 @@ class _Check:
                 continue  # the primary works without its Sentinels
             finally:
                 # An unreachable Sentinel does not mean that this node cannot reach the resource.
-                hold._state.probe = None
+                hold._attempts.connected()
             for follower in followers & self.followers:
                 if follower.primary != primary:
                     follower.on_change(f"the primary of {group.sentinels.service!r} is now {primary[0]}:{primary[1]}")

@@ -24,7 +24,7 @@ def connect_of(endpoint: Endpoint, hold: Hold) -> Connect:
         list(endpoint.subscribe),
         hold,
         endpoint.options.max_age_s,
-        hold._state.rejected,
+        hold._attempts.needs_credentials,
     )
 
 

@@ -20,11 +20,11 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from math import floor
-from typing import Any, cast
+from typing import cast
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.system.clock import Clock, Random
-from pydrm.testing.simulation.third_party import Host, SimThirdParty
+from pydrm.testing.simulation.third_party import Host, SimThirdParty, set_probe
 
 __all__ = ["INSTANT_S", "held_by"]
 
@@ -47,13 +47,9 @@ def held_by(host: Host, third_party: SimThirdParty, random: Random, clock: Clock
         try:
             # A hold needs only `shutdown` and `fileno` of a socket, and the connection has both.
             hold.guard(cast(socket.socket, connection))
-            kept: Any = getattr(hold, "_state", hold)  # before 0.5.0, on the hold itself
-            # A node may run a version that has no probes.
-            if hasattr(kept, "probe"):
-                kept.probe = partial(third_party.probe, host)
+            set_probe(hold, partial(third_party.probe, host))
             await connection.connect()
-            if hasattr(kept, "probe"):
-                kept.probe = None
+            set_probe(hold, None)
             await asyncio.sleep(random.random() * (1.0 if mood() == "slow" else 0.01))
             if mood() == "raises" and random.random() < 0.3:
                 raise RuntimeError("simulated handler failure")

@@ -11,7 +11,6 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Any
 
 import attrs
 
@@ -22,7 +21,7 @@ from pydrm.engine import resource_of
 from pydrm.handlers.http.response import RequestFailed
 from pydrm.handlers.webhook.poster import Post, Reply
 from pydrm.testing.simulation.order import Order
-from pydrm.testing.simulation.third_party import CallLater, Host, SimThirdParty
+from pydrm.testing.simulation.third_party import CallLater, Host, SimThirdParty, set_probe
 
 __all__ = ["SimPoster", "SimReceiver"]
 
@@ -156,8 +155,7 @@ class SimPoster:
             try:
                 await self.outside.leave(self.host, post.timeout_s)
             except ConnectionError as error:
-                kept: Any = getattr(hold, "_state", hold)  # before 0.5.0, on the hold itself
-                kept.probe = partial(self.outside.leave, self.host)
+                set_probe(hold, partial(self.outside.leave, self.host))
                 raise RequestFailed(str(error), sent=False) from None
         if receiver.refuses:
             raise RequestFailed("the receiver refused the connection", sent=False)

@@ -7,8 +7,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from pydrm.agent.handles.handle_status import STABLE_S
 from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.progress import STABLE_S
 from pydrm.agent.health.stability import RETENTION_S
 from pydrm.agent.leader.quarantines import QuarantineWatch
 from pydrm.core.commands.handles import GiveUp

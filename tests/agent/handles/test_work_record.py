@@ -50,21 +50,6 @@ def test_reconnect_does_not_end_the_failure_of_a_callback():
     assert verdict(record) == (1, "app", 20)
 
 
-@pytest.mark.parametrize(
-    ("open_s", "messages", "proven"),
-    [
-        (4.9, 0, ""),
-        (4.9, 3, "silence handler"),
-        (0, 4, "attempt session silence handler"),
-        (44, 0, "attempt"),
-        (60, 0, "attempt session handler callback"),
-        (120, 0, "attempt session silence handler callback"),
-    ],
-)
-def test_what_a_connection_proves(open_s, messages, proven):
-    assert WorkRecord(idle_timeout_s=60).proven_by(open_s, messages) == proven.split()
-
-
 def test_expired_failure_of_messages_resumes_with_the_next_one():
     record = fail(WorkRecord(), Scope.MESSAGE, OURS, 1, 2, 3)
 

@@ -90,9 +90,9 @@ async def test_verdict_that_changes_every_few_messages_is_paced():
         for number in count():
             await asyncio.sleep(0.01)
             if number % 6:
-                hold._record_failure(FailedAttempt("", in_app=True, scope=Scope.MESSAGE))
+                hold._attempts.record_failure(FailedAttempt("", in_app=True, scope=Scope.MESSAGE))
             else:
-                hold._record_work()
+                hold._attempts.worked()
 
     provider = Provider(script)
     provider.add("r")

@@ -199,7 +199,7 @@ def test_one_customer_impairs_no_node(fails_at: str) -> None:
         async def script(hold: Hold) -> None:
             if hold.resource.id != "broken":
                 await cluster.nodes[hold.node].actor.keep(hold)
-            hold._state.probe = lambda: asyncio.sleep(60)
+            hold._attempts.connecting(lambda: asyncio.sleep(60))
             raise Temporary("no connection")
 
         for name in fails_at:
@@ -220,7 +220,7 @@ def test_a_node_whose_only_resource_was_blocked_by_its_customer_recovers_with_an
         async def script(hold: Hold) -> None:
             if hold.resource.id != "blocked":
                 await cluster.nodes["a"].actor.keep(hold)
-            hold._state.probe = lambda: asyncio.sleep(60)
+            hold._attempts.connecting(lambda: asyncio.sleep(60))
             raise Temporary("no connection")
 
         cluster.nodes["a"].actor.script = script

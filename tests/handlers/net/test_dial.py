@@ -15,6 +15,7 @@ import pytest
 from pydrm.errors import Fenced
 from pydrm.handlers.net import dial as dialling
 from pydrm.handlers.net.dial import dial
+from tests.handlers.holds import attempts
 from tests.handlers.silent import silence
 
 
@@ -23,10 +24,7 @@ class Guard:
 
     def __init__(self) -> None:
         self.sockets: list[socket.socket] = []
-
-    @property
-    def _state(self):
-        return self
+        self._attempts = attempts()
 
     def guard(self, sock: socket.socket, *, shared: bool = False) -> None:
         self.sockets.append(sock)
@@ -103,7 +101,7 @@ def test_ended_hold_cancels_all_attempts() -> None:
 
     async def scenario() -> None:
         with pytest.raises(Fenced):
-            await dial(SimpleNamespace(guard=guard, _state=SimpleNamespace()), "127.0.0.2,127.0.0.1", 1, timeout_s=10)  # type: ignore[arg-type]
+            await dial(SimpleNamespace(guard=guard, _attempts=attempts()), "127.0.0.2,127.0.0.1", 1, timeout_s=10)  # type: ignore[arg-type]
 
     asyncio.run(scenario())
 
@@ -124,15 +122,15 @@ def test_after_a_failure_the_hold_has_a_probe_for_the_same_address() -> None:
             with pytest.raises(ConnectionRefusedError):
                 await dial(hold, *server.getsockname(), timeout_s=10)
             with pytest.raises(ConnectionRefusedError):
-                await hold._state.probe()
+                await hold._attempts.probe()
 
             server.listen()
-            await hold._state.probe()
+            await hold._attempts.probe()
             with server.accept()[0] as accepted:
                 assert accepted.recv(1) == b""
             assert len(hold.sockets) == 1
 
             with await dial(hold, *server.getsockname(), timeout_s=10):
-                assert hold._state.probe is None
+                assert hold._attempts.probe is None
 
     asyncio.run(scenario())

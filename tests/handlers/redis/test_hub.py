@@ -14,6 +14,7 @@ from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.fields.reader import FieldReader
 from pydrm.handlers.redis.hub import ChannelSubscription, RedisHub
 from pydrm.handlers.redis.server import ConnectionLost, RedisAddress
+from tests.handlers.holds import attempts
 from tests.servers import redis_server
 
 
@@ -39,7 +40,7 @@ class HandClock:
         self._passes = asyncio.Event()
 
 
-HOLD: Any = SimpleNamespace(node="a", _state=SimpleNamespace(), guard=lambda sock, shared: None)
+HOLD: Any = SimpleNamespace(node="a", _attempts=attempts(), guard=lambda sock, shared: None)
 
 
 def hub(port: int, clock: HandClock) -> RedisHub:

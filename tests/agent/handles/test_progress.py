@@ -1,0 +1,81 @@
+"""The answers of `Progress`, and the rule that only `Attempts` and `RunningCall` change their own attributes."""
+
+from __future__ import annotations
+
+import ast
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+import pydrm
+from pydrm.agent.handles.progress import Progress
+from pydrm.monitoring.meters import Meter
+
+
+def opened(open_s, messages, *, has_connection=True):
+    clock, meter = SimpleNamespace(now=lambda: 0.0), Meter()
+    meter.record(0.0, 100)
+    progress = Progress(clock, meter, has_connection, idle_timeout_s=60)
+    progress.run_begins()
+    progress.opened()
+    meter.record(0.0, messages)
+    clock.now = lambda: open_s
+    return progress
+
+
+@pytest.mark.parametrize(
+    ("open_s", "messages", "proven"),
+    [
+        (4.9, 0, ""),
+        (4.9, 3, "silence handler"),
+        (0, 4, "attempt session silence handler"),
+        (44, 0, "attempt"),
+        (60, 0, "attempt session handler callback"),
+        (120, 0, "attempt session silence handler callback"),
+    ],
+)
+def test_what_a_connection_proves(open_s, messages, proven):
+    assert opened(open_s, messages).scopes == proven.split()
+
+
+@pytest.mark.parametrize(
+    ("open_s", "messages", "answers"),
+    [(4.9, 3, (False, False, False)), (0, 4, (False, True, True)), (5, 0, (True, False, True)), (45, 0, (True,) * 3)],
+)
+def test_connection_works_by_time_or_by_messages(open_s, messages, answers):
+    progress = opened(open_s, messages)
+
+    assert (progress.is_stable, progress.is_established, progress.has_worked) == answers
+
+
+def test_closed_connection_stays_stable_until_the_next_run():
+    progress = opened(60, 10)
+
+    progress.closed()
+    assert (progress.is_stable, progress.is_established, progress.open_since) == (True, False, None)
+
+    progress.run_begins()
+    assert not progress.has_worked
+
+
+def test_poll_has_worked_only_after_a_response():
+    progress = opened(0, 0, has_connection=False)
+
+    progress.assume_open()
+    assert (progress.has_worked, progress.confirmed_since) == (False, None)
+
+    progress.responded()
+    assert (progress.has_worked, progress.confirmed_since, progress.scopes) == (True, 0.0, [])
+
+
+def test_kinds_only_call_methods_of_a_holds_records():
+    records, agents = ("_attempts", "attempts", "_calls", "running"), ("early", "meter", "progress", "work")
+    root, found = Path(pydrm.__file__).parent, []
+    for path in [*root.glob("handlers/**/*.py"), *root.glob("sources/**/*.py")]:
+        for node in ast.walk(ast.parse(path.read_text())):
+            owner = ast.unparse(node.value).rpartition(".")[2] if isinstance(node, ast.Attribute) else ""
+            if owner in records and (isinstance(node.ctx, ast.Store) or node.attr in agents):
+                found.append(f"{path.name}:{node.lineno}")
+
+    assert found == []
