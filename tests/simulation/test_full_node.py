@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from pydrm import Resource, Temporary
+from pydrm.agent.handles.handle import Handle
 from pydrm.system.file_limit import NEAR_LIMIT, file_limit
 from pydrm.testing.simulation import SimulatedCluster
 from tests.simulation.test_outbound import details
@@ -15,6 +16,8 @@ FILES = 22
 def test_full_node_is_impaired_only_while_its_share_does_not_fit(monkeypatch):
     held, opens = {name: set() for name in "abc"}, []
     monkeypatch.setattr(file_limit, "has_room_for", lambda files: len(held["a"]) + files <= FILES)
+    # A simulated machine has no queue for file descriptors, so the handler stands in for it.
+    monkeypatch.setattr(Handle, "lacks_files", property(lambda handle: NEAR_LIMIT in handle.detail))
 
     def set_up(drm, host):
         @drm.handler("line")

@@ -64,6 +64,10 @@ class FileQueue:
             self._waiting.pop(token, None)
             self._unreported.pop(token, None)
 
+    def has_reported(self, token: int) -> bool:
+        """Return whether the handler with *token* is waiting, and has been told why."""
+        return token in self._waiting and token not in self._unreported
+
     def started(self, token: int) -> None:
         """Record that the handler with *token* has opened its files, or has ended. Idempotent."""
         file_limit.started(token)
