@@ -79,7 +79,7 @@ def revoked(error, hold):
 
 def assert_revoked(attempt, error):
     assert (attempt.raised, attempt.origin, attempt.summary) == (error, Origin.THIRD_PARTY, "revoked")
-    assert attempt.cause == "bad key {redacted}"
+    assert attempt.detail == "bad key {redacted}"
 
 
 @each_kind
