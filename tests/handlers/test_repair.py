@@ -277,7 +277,7 @@ def test_idle_time_does_not_count_towards_disable_after() -> None:
 
 def test_history_has_the_close_code_of_a_replaced_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(retry_policy, "UNAUTHORIZED_AFTER_S", 0)
-    monkeypatch.setattr("pydrm.agent.handles.handle_status.STABLE_S", 0)
+    monkeypatch.setattr("pydrm.agent.handles.progress.STABLE_S", 0)
 
     async def scenario() -> None:
         account = Account()

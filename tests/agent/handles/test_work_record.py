@@ -7,6 +7,7 @@ import pytest
 from pydrm.agent.handles.work_record import MESSAGE_FAILURE_S, WorkRecord
 from pydrm.core.commands.handles import Streak
 from pydrm.core.state.records.failures import Failing, Fault, Origin, Scope
+from tests.agent.handles.test_progress import opened
 
 THEIRS, OURS = Fault(Origin.THIRD_PARTY, "rejected"), Fault(Origin.APP, "internal error")
 
@@ -45,7 +46,7 @@ def test_reconnect_does_not_end_the_failure_of_a_callback():
     record = fail(WorkRecord(), Scope.MESSAGE, OURS, 1, 2, 3)
     assert verdict(fail(record, Scope.ATTEMPT, THEIRS, 10, 11)) == (1, "third_party", 10)
 
-    record.worked(record.proven_by(600, 100), 20_000)
+    record.worked(opened(600, 100).scopes, 20_000)
 
     assert verdict(record) == (1, "app", 20)
 
