@@ -1,1 +1,1 @@
-"""The lifecycle of one held resource: its handle, the `Hold` passed to its handler, and reconciliation."""
+"""One held resource: its `Handle`, the `Hold` passed to its handler, and the retries. Start reading at `handle`."""

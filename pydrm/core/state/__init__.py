@@ -10,5 +10,5 @@ Rules for all records:
     Rule 3.  The digest is computed from `parts()`: plain strings, numbers and bytes in a fixed order.
     Rule 4.  A new field must come last and have a default, so that older snapshots can be read. `parts()` omits it
              while it has its default, so old and new replicas have equal digests until the field is used;
-             `decide.protocol` says when that is allowed.
+             `decide.protocol` says when that is allowed. CONTRIBUTING.md explains how to store other values.
 """
