@@ -30,8 +30,8 @@ def recorded(drm: ResourceManager) -> list[DeliveryAttempt]:
     return seen
 
 
-def counts(drm: ResourceManager):
-    return drm._built_in.counts
+def lost_messages(drm: ResourceManager) -> int:
+    return sum(drm._built_in.counts.lost().values())
 
 
 @pytest.mark.parametrize("blocking", [False, True])
@@ -206,7 +206,7 @@ def test_failing_hook_changes_no_delivery_and_is_logged(error, caplog):
         await delivered(drm)
         await until(lambda: len(seen) == 2)
 
-        assert (receiver.ids, counts(drm).callback_failures) == (["e1", "e2"], 2)
+        assert (receiver.ids, lost_messages(drm)) == (["e1", "e2"], 0)
 
     run(scenario)
     assert caplog.text.count("delivery attempts not recorded: 1;") == 2
@@ -229,9 +229,9 @@ def test_hanging_hook_has_a_bounded_backlog_and_delays_nothing(monkeypatch, capl
         await drm.publish("other", 1)
         await until(lambda: others)
         await drm.pause("hook")
-        await until(lambda: suspended(drm) and counts(drm).dropped_messages)
+        await until(lambda: suspended(drm) and "the webhook was released" in caplog.text)
 
-        assert (len(receiver.ids), counts(drm).overflowed_messages, counts(drm).dropped_messages) == (9, 5, 3)
+        assert (len(receiver.ids), lost_messages(drm)) == (9, 0)
         assert (dead(drm), drm._built_in.webhook.attempt_hooks.backlog) == ([], 0)
 
     try:
