@@ -19,16 +19,15 @@ from websockets.headers import build_authorization_basic, build_extension, build
 from websockets.http11 import USER_AGENT, Response
 from websockets.utils import accept_key
 
+from pydrm.handlers.http.response import HEAD_END, header_fields
+
 HEAD_BYTES_MAX = 256 * 1024
 INVALID_RESPONSE = "did not receive a valid HTTP response"
 
 _OF_UPGRADES = ("connection", "upgrade", "sec-websocket-")
 _HTTP = b"HTTP/1."
-_HEAD_END = re.compile(rb"\n\r?\n")
 # An upgrade needs HTTP/1.1 (RFC 6455, section 4.2.2).
-_STATUS = re.compile(r"HTTP/1\.(?:1|0(?! 1)) ([1-5][0-9][0-9])[ \r\n]")
-# RFC 9110, sections 5.1 and 5.5.
-_HEADER = re.compile(r"\n([-!#$%&'*+.^_`|~0-9a-zA-Z]+):([\t\x20-\x7e\x80-\xff]*)(?=\r?\n)")
+_STATUS = re.compile(rb"HTTP/1\.(?:1|0(?! 1)) ([1-5][0-9][0-9])[ \r\n]")
 
 # Thousands of connections go to a few hosts.
 _host = lru_cache(maxsize=256)(build_host)
@@ -78,11 +77,12 @@ class ResponseParser:
         unread = self._unread
         searched = max(len(unread) - 2, 0)
         unread += data
-        while end := _HEAD_END.search(unread, searched, HEAD_BYTES_MAX):
-            head = unread[: end.start() + 1].decode("latin-1")
+        while end := HEAD_END.search(unread, searched, HEAD_BYTES_MAX):
+            head = bytes(unread[: end.start() + 1])
             del unread[: end.end()]
-            status, headers = _STATUS.match(head), _HEADER.findall(head)
-            if status is None or 1 + len(headers) != head.count("\n"):
+            status, headers = _STATUS.match(head), header_fields(head)
+            # A rejection keeps its status even if a line is no header.
+            if status is None or (status[1] == b"101" and 1 + len(headers) != head.count(b"\n")):
                 raise InvalidMessage(INVALID_RESPONSE)
             # Any number of informational responses may come first (RFC 9110, section 15.2).
             if (code := int(status[1])) == 101 or code >= 200:
@@ -98,7 +98,6 @@ class ResponseParser:
     def _check(self, status: int, headers: list[tuple[str, str]]) -> None:
         """Validate the response and negotiate extensions. Skipped for a plain 101."""
         own = sorted([(low, value) for name, value in headers if (low := name.lower()).startswith(_OF_UPGRADES)])
-        accept = ("sec-websocket-accept", f" {accept_key(self._protocol.key)}")
-        if status != 101 or own != [("connection", " Upgrade"), accept, ("upgrade", " websocket")]:
-            stripped = Headers([(name, value.strip(" \t")) for name, value in headers])
-            self._protocol.process_response(Response(status, "", stripped))
+        accept = ("sec-websocket-accept", accept_key(self._protocol.key))
+        if status != 101 or own != [("connection", "Upgrade"), accept, ("upgrade", "websocket")]:
+            self._protocol.process_response(Response(status, "", Headers(headers)))
