@@ -3,7 +3,7 @@ import { element, part } from "./elements.js";
 
 export const pause = ({ id }) => confirm({
   title: `Pause ${id}?`,
-  text: "Its holder closes it, and it stays unassigned until it is resumed.",
+  text: "Its holder closes it and drops its queued messages. It stays unassigned until it is resumed.",
   verb: "Pause",
   reason: "optional",
   run: (reason) => ask("v1/resources/pause", { body: { ids: [id], reason } }),
