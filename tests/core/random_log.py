@@ -89,6 +89,7 @@ from pydrm.core.commands.settings import (
     Form,
     NoteFounding,
     RaiseProtocol,
+    RecordFirstLists,
     RemoveVoter,
     StartTokens,
 )
@@ -217,6 +218,7 @@ class RandomLog:
                 (1, self._confirm_log),
                 (1, lambda: NoteFounding(self.random.choice(["orders", "other"]), self.random.random() < 0.5)),
                 (2, lambda: DiscardDeliveries(self._some_dead_letters())),
+                (1, lambda: RecordFirstLists((self.random.choice(["list", "other"]),), self.random.random() < 0.5)),
                 (1, lambda: DiscardWaiting(tuple(one.key for one in self._some_deliveries()))),
                 (3, lambda: PublishTo("test", "a", b"", "", to=self.random.choice(["", *sorted(self.state.records)]))),
             ]

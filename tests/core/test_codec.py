@@ -95,6 +95,7 @@ from pydrm.core.commands.settings import (
     Form,
     NoteFounding,
     RaiseProtocol,
+    RecordFirstLists,
     RemoveVoter,
     StartTokens,
 )
@@ -189,6 +190,7 @@ COMMANDS: list[Command] = [
     Move("r", "a"),
     StartTokens(2**50),
     NoteFounding("orders-1", recovered=True),
+    RecordFirstLists(("hooks",), loaded=True),
     SetCheckpoint("r", b"\x07"),
     Assess("a", 4, "r", "refused", 3, "s"),
     Describe("a", 4, ("websocket",), ("on_trade",), ("login",), {"region": "eu"}, 2000),
@@ -244,6 +246,7 @@ NUMBERS = {
     Assess: 50,
     StartTokens: 55,
     NoteFounding: 70,
+    RecordFirstLists: 95,
     SetCheckpoint: 56,
     AddConfigured: 57,
     RemoveConfigured: 58,

@@ -95,3 +95,10 @@ class NoteFounding(Command, frozen=True):
 
     cluster_id: str
     recovered: bool
+
+
+class RecordFirstLists(Command, frozen=True):
+    """Record that *sources* are about to be added to a new cluster, or that they have *loaded* a list."""
+
+    sources: tuple[str, ...]
+    loaded: bool

@@ -18,13 +18,21 @@ from pydrm.core.commands.settings import (
     Form,
     NoteFounding,
     RaiseProtocol,
+    RecordFirstLists,
     RemoveVoter,
     StartTokens,
 )
 from pydrm.core.decide.decision import Decision, rejected
 from pydrm.core.decide.protocol import seen_since
 from pydrm.core.protocol_history import Since
-from pydrm.core.state.changes import BootstrapRecorded, Formed, SettingsChanged, TokensStarted, VotersChanged
+from pydrm.core.state.changes import (
+    BootstrapRecorded,
+    FirstListsChanged,
+    Formed,
+    SettingsChanged,
+    TokensStarted,
+    VotersChanged,
+)
 from pydrm.core.state.records.nodes import NodeState
 from pydrm.core.state.records.settings import Settings, Voter
 from pydrm.core.state.responses import Done, Reason, Rejected
@@ -129,7 +137,29 @@ def decide_raise_protocol(state: State, command: RaiseProtocol) -> Decision:
         return rejected(Reason.UNSUPPORTED, "; ".join(remedies))
     needed = Since.PLACEMENT_CONSTRAINTS
     was_older = settings.protocol < needed and not seen_since(state, 1, needed)
-    return Decision(Done(), (SettingsChanged(replace(settings, protocol=command.to), was_older),))
+    raised = SettingsChanged(replace(settings, protocol=command.to), was_older)
+    is_new = command.to >= Since.FIRST_LISTS and _is_new(state, settings)
+    # In this order, so that another thread never sees a new cluster with this protocol and without the record.
+    return Decision(Done(), (FirstListsChanged({}), raised) if is_new else (raised,))
+
+
+def _is_new(state: State, settings: Settings) -> bool:
+    """Return whether the cluster is empty, still has its first protocol, and no older release has used it."""
+    if settings.protocol > Since.IDENTICAL_REPLICAS or state.records:
+        return False
+    return state.next_number == 1 or seen_since(state, 1, Since.FIRST_LISTS)
+
+
+def decide_record_first_lists(state: State, command: RecordFirstLists) -> Decision:
+    if state.first_lists is None:
+        return Decision(Done())
+    lists = dict(state.first_lists)
+    for source in command.sources:
+        if command.loaded and source in lists:
+            lists[source] = True
+        elif not command.loaded and source not in state.records:  # one that exists may have loaded its list
+            lists.setdefault(source, False)
+    return Decision(Done(), (FirstListsChanged(lists),) if lists != state.first_lists else ())
 
 
 def decide_change_settings(state: State, command: ChangeSettings) -> Decision:

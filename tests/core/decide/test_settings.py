@@ -6,7 +6,16 @@ import pytest
 from msgspec.structs import replace
 
 from pydrm.core.commands.request import Command, RequestId
-from pydrm.core.commands.settings import AddVoter, ChangeSettings, ConfirmLog, Form, RaiseProtocol, RemoveVoter
+from pydrm.core.commands.resources import RemoveResources
+from pydrm.core.commands.settings import (
+    AddVoter,
+    ChangeSettings,
+    ConfirmLog,
+    Form,
+    RaiseProtocol,
+    RecordFirstLists,
+    RemoveVoter,
+)
 from pydrm.core.decide.protocol import PROTOCOL, upgrade_target
 from pydrm.core.decide.settings import decide_change_settings
 from pydrm.core.machine import Outcome
@@ -16,6 +25,7 @@ from pydrm.core.state.records.settings import Settings, Voter
 from pydrm.core.state.responses import Done, Reason, Rejected
 from pydrm.core.state.state import State
 from tests.core.build import LEASE_TTL_MS, VOTERS, Cluster, add, cluster, join, numbered, rejected, through_bytes
+from tests.core.timed_cluster import timed_cluster
 
 ADD = AddVoter("g", "replica-g", "g.example:7000", revision=1)
 REMOVE = RemoveVoter("f", "replica-f", revision=1)
@@ -426,3 +436,41 @@ def test_cluster_is_not_formed_with_duplicate_voters(twin: Voter):
 
 def test_settings_cannot_be_changed_before_the_cluster_is_formed():
     assert decide_change_settings(State(), ChangeSettings(lease_ttl_ms=5000)).response == Rejected(Reason.NOT_FORMED)
+
+
+# --- RecordFirstLists ------------------------------------------------------------------------------------------------
+
+
+def test_first_list_is_awaited_until_it_has_loaded_once():
+    machine = timed_cluster(3, protocol=7)
+    machine.do(add("existing"))
+
+    machine.do(RecordFirstLists(("one", "two", "existing"), loaded=False))
+    assert machine.state.awaited_lists == ["one", "two"]
+    machine.do(RecordFirstLists(("one", "unknown"), loaded=True))
+    machine.do(RecordFirstLists(("one", "two"), loaded=False))
+
+    assert machine.state.first_lists == {"one": True, "two": False}
+    assert through_bytes(machine.state).digest == machine.state.digest
+
+
+def test_upgraded_cluster_awaits_no_list():
+    machine, command = timed_cluster(3, protocol=6), RecordFirstLists(("one",), loaded=False)
+    assert machine.do(command).reason is Reason.UNSUPPORTED
+
+    assert [machine.do(RaiseProtocol(7)), machine.do(command)] == [Done()] * 2
+    assert machine.state.first_lists is None
+
+
+@pytest.mark.parametrize("is_emptied", [False, True])
+def test_cluster_of_an_early_release_is_not_new(is_emptied):
+    machine = timed_cluster(3, protocol=3)
+    machine.do(add("used"))
+    if is_emptied:
+        machine.do(RemoveResources(("used",)))
+        machine.restart("a")
+        machine.settle()
+        assert not machine.state.records
+
+    assert machine.do(RaiseProtocol(7)) == Done()
+    assert machine.state.first_lists is None
