@@ -15,9 +15,9 @@ import pytest
 if TYPE_CHECKING:
     from pydrm import Client, Failure, ResourceManager
     from pydrm.testing.background import NodeFactory
-    from pydrm.testing.recorded import RecordedConnect, RecordedHold, RecordedMessage
+    from pydrm.testing.recorded import RecordedConnect, RecordedHold, RecordedMessage, RecordedRequest
 
-__all__ = ["pydrm_client", "pydrm_connect", "pydrm_hold", "pydrm_message", "pydrm_node"]
+__all__ = ["pydrm_client", "pydrm_connect", "pydrm_hold", "pydrm_message", "pydrm_node", "pydrm_request"]
 
 
 @pytest.fixture
@@ -76,7 +76,8 @@ def pydrm_connect(pydrm_hold: Callable[..., RecordedHold]) -> Callable[..., Reco
     The fields `url`, `headers` and `subscribe` are its initial values. Templates in them are not rendered.
 
     After `open`, the socket receives the *incoming* messages as they are, and raises those that are exceptions. When
-    none is left, it raises TimeoutError. What it sends is in `hold.sent`.
+    none is left, it raises TimeoutError. What it sends is in `hold.sent`. After the hook, `command` plays
+    `drm.send`, and `arrive` passes a message to the function of `intercept`.
     """
     from copy import deepcopy
 
@@ -96,6 +97,38 @@ def pydrm_connect(pydrm_hold: Callable[..., RecordedHold]) -> Callable[..., Reco
         connect = RecordedConnect(url, headers, deepcopy(hold.get("subscribe")), held, None, rejected, last_failure)
         connect._serve(incoming)
         return connect
+
+    return make
+
+
+@pytest.fixture
+def pydrm_request(pydrm_hold: Callable[..., RecordedHold]) -> Callable[..., RecordedRequest]:
+    """
+    Return a factory for the `OutgoingRequest` of an `on_request` hook. Other arguments go to `pydrm_hold`.
+
+        request = pydrm_request("customer", topic="orders.filled", event_id="evt_1", body=b"{}")
+        request = pydrm_request("devices", kind="http_poll", rejected=True)
+
+    The fields `url` and `headers` are its initial values. Templates in them are not rendered.
+    """
+    from pydrm.testing.recorded import RecordedRequest
+
+    def make(
+        id: str = "r1",
+        *,
+        url: str = "https://example.com",
+        kind: str = "webhook",
+        rejected: bool = False,
+        last_failure: Failure | None = None,
+        topic: str = "",
+        event_id: str = "",
+        body: bytes = b"",
+        **hold: Any,
+    ) -> RecordedRequest:
+        held, headers = pydrm_hold(id, kind=kind, url=url, **hold), dict(hold.get("headers") or {})
+        return RecordedRequest(
+            url, headers, held, None, rejected, last_failure, topic=topic, event_id=event_id, body=body
+        )
 
     return make
 
