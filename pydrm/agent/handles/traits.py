@@ -22,6 +22,7 @@ class Traits:
         has_position: Whether `Hold.resume_from` applies to it.
         is_source: Whether it fetches a list. It backs off within its run, and the end of an outage ends that wait.
         is_poll: Whether `refresh` makes its next request due.
+        always_sends: Whether each of its connections accepts `drm.send`, so a send waits for the next one.
     """
 
     has_connection: bool = True
@@ -29,6 +30,7 @@ class Traits:
     has_position: bool = True
     is_source: bool = False
     is_poll: bool = False
+    always_sends: bool = False
 
 
 _CONNECTION = Traits()
@@ -36,6 +38,7 @@ _SOURCE = Traits(has_connection=False, has_position=False, is_source=True)
 _BY_NAME = {
     "http_poll": Traits(has_connection=False, has_schedule=True, is_poll=True),
     "webhook": Traits(has_connection=False, has_schedule=True, has_position=False),
+    "websocket": Traits(always_sends=True),
 }
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
+from decimal import Decimal
 from pathlib import Path
 
 import pytest
@@ -142,6 +143,20 @@ def test_text_binary_and_large_messages_arrive_intact(tmp_path: Path) -> None:
     run_scenario(scenario)
 
 
+def test_json_values_reach_the_handler_as_text(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        senders = Senders()
+        async with cluster(tmp_path, senders) as drms:
+            await drms["a"].add(Resource("r1", kind="line"))
+
+            for drm in drms.values():
+                await drm.send("r1", {"ä": [1, None], "price": Decimal("1.50")})
+
+            assert [data for _, _, data in senders.sent] == ['{"ä":[1,null],"price":"1.50"}'] * 3
+
+    run_scenario(scenario)
+
+
 def test_data_from_one_node_is_sent_in_order(tmp_path: Path) -> None:
     async def scenario() -> None:
         senders = Senders()
@@ -180,7 +195,7 @@ def test_rejection_has_a_reason_and_sends_nothing(tmp_path: Path) -> None:
             assert await rejection(drms[holder], "slow", timeout=0.2) == "not-open"
             assert senders.sent == []
             with pytest.raises(ConfigurationError):
-                await drms["a"].send("line", 7)  # type: ignore[arg-type]
+                await drms["a"].send("line", {"no": object()})
             with pytest.raises(ConfigurationError):
                 await drms["a"].send("line", "\ud800")
 
