@@ -95,6 +95,12 @@ class SendQueue:
         if not waits:
             self._advance()
 
+    def is_early(self, place: int) -> bool:
+        """Return whether an earlier place has been rejected since *place* got its turn, and must go first."""
+        while self._waiting and self._waiting[0][1].done():
+            heapq.heappop(self._waiting)
+        return bool(self._waiting) and self._waiting[0][0] < place
+
     def is_late(self, place: int) -> bool:
         """Return whether data from a later place than *place* has been sent."""
         return place < self._newest_sent
