@@ -256,6 +256,7 @@ def test_callback_error_loses_only_its_message(tmp_path: Path) -> None:
         held = Held(inbox.kind, resource(server, channels=["c"], decode="json"))
         await held.until_open()
         await publisher.publish("c", "{")
+        await publisher.publish("c", "")  # a keepalive
         await publisher.publish("c", '{"a": 1}')
         await until(lambda: inbox.heard == [("c", {"a": 1})])
 
