@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter, defaultdict
 from functools import partial
+from itertools import count
 
 import pytest
 from aiohttp import web
@@ -60,6 +61,17 @@ def poll(text, **fields):
     )
 
 
+def outage(kind, **fields):
+    """A server that responds with 500, and lets every other request time out."""
+    requests = count()
+
+    async def serve(request):
+        await asyncio.sleep(FOREVER * (next(requests) % 2))
+        return web.Response(status=500)
+
+    return kind, serve, fields
+
+
 def webhook(status_of_first, topics="orders", takes_s=0):
     async def serve(request):
         if await request.text() != "0":
@@ -87,6 +99,11 @@ FAILING = {
     "locked account": ("third_party", 0, poll("good", on_request="locked")),
     "dropped at once": ("third_party", 1, socket("hello", lasts_s=1.5, code=1011)),
     "hook hangs": ("app", 0, socket()),
+    "callback hangs": ("app", 0, socket("hang", every_s=100)),
+    "callback hangs, connection lost": ("app", 31, socket("hang", lasts_s=30)),
+    "on_change hangs": ("app", 0, poll("hang")),
+    "socket times out too": ("third_party", 0, outage("websocket")),
+    "poll times out too": ("third_party", 0, outage("http_poll", interval=10)),
     "never ready": ("unknown", 0, ("custom", None, {})),
     "gone": ("third_party", 0, webhook(410)),
 }
@@ -96,6 +113,9 @@ WORKING = {
     "some bad messages": socket("bad", "bad", "good", every_s=10),
     "skipped messages": socket("skip", every_s=10),
     "skipped responses": poll("skip"),
+    "slow callback": socket("slow", every_s=115),
+    "empty frames": socket("", " ", every_s=10, decode="json"),
+    "empty events": stream("event: KEEP-ALIVE\ndata:\n\n" * 3, lasts_s=60, decode="json"),
     "quiet socket": socket(lasts_s=20),
     "quiet socket with a private code": socket(lasts_s=20, code=4000, reason="idle timeout"),
     "quiet socket with a generic code": socket(lasts_s=20, code=4000),
@@ -121,6 +141,8 @@ def register(calls, drm):
         match message.data:
             case "bad":
                 raise KeyError("customer")
+            case "hang" | "slow":
+                await asyncio.sleep(FOREVER if message.data == "hang" else 110)
             case "skip":
                 raise Permanent("not for us")
             case "revoked":

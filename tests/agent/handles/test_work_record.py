@@ -10,6 +10,7 @@ from pydrm.core.state.records.failures import Failing, Fault, Origin, Scope
 from tests.agent.handles.test_progress import opened
 
 THEIRS, OURS = Fault(Origin.THIRD_PARTY, "rejected"), Fault(Origin.APP, "internal error")
+TIMEOUT = Fault(Origin.UNKNOWN, "timeout")
 
 
 def fail(record, scope, fault, *times_s):
@@ -78,3 +79,34 @@ def test_recovery_of_the_previous_holder_is_inherited():
     record.inherit(None, 11)
 
     assert record == WorkRecord()
+
+
+@pytest.mark.parametrize("scope", [Scope.ATTEMPT, Scope.SESSION, Scope.SILENCE, Scope.HANDLER])
+def test_timeout_keeps_the_evidence_against_the_third_party_until_the_resource_works(scope):
+    record = fail(fail(WorkRecord(), scope, THEIRS, 1, 2, 3), Scope.ATTEMPT, TIMEOUT, 4)
+    assert (verdict(record), record.verdict.fault.cause) == ((1, "third_party", 1), "rejected")
+
+    record.worked(Scope, 5000)
+
+    assert verdict(fail(record, Scope.ATTEMPT, TIMEOUT, 6)) == (6, "unknown", 6)
+
+
+def test_timeout_keeps_the_evidence_of_an_earlier_holder():
+    record = WorkRecord()
+    record.inherit(Failing("r", 1000, THEIRS, 1000), 0)
+
+    assert verdict(fail(record, Scope.ATTEMPT, TIMEOUT, 9)) == (1, "third_party", 1)
+
+
+def test_failure_of_the_app_replaces_the_evidence_and_is_not_kept():
+    record = fail(fail(WorkRecord(), Scope.ATTEMPT, THEIRS, 1), Scope.ATTEMPT, OURS, 2)
+    assert verdict(record) == (1, "app", 2)
+
+    assert verdict(fail(record, Scope.ATTEMPT, TIMEOUT, 3)) == (1, "unknown", 3)
+
+
+@pytest.mark.parametrize(("first", "second"), [(Scope.ATTEMPT, Scope.MESSAGE), (Scope.SESSION, Scope.SESSION)])
+def test_evidence_does_not_cover_what_fails_after_the_server_has_accepted_a_connection(first, second):
+    record = fail(fail(WorkRecord(), first, THEIRS, 1, 2, 3), second, TIMEOUT, 4, 5, 6)
+
+    assert record.verdict.fault.origin is Origin.UNKNOWN
