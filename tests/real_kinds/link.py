@@ -8,6 +8,7 @@ import contextlib
 from pydrm import DrmError, Reconnect, Resource, Temporary
 from tests.matrix.third_party import SIGNING_KEY
 from tests.real_kinds.app import App
+from tests.real_kinds.outbox import Outbox
 from tests.real_kinds.server import Server
 from tests.real_kinds.trace import Trace
 
@@ -30,6 +31,7 @@ class Link:
         self.id, self.kind = id, kind
         self.trace = Trace(f"{seed} {id}")
         self.server, self.app = Server(kind, self.trace), App(self.trace, may_be_cancelled=force_closes)
+        self.outbox = Outbox()
         self.delivered = self.server.received if kind == "webhook" else self.app.handled
         self._choose = self.trace.random.choice
         self._may_repeat = False
@@ -172,6 +174,10 @@ class Link:
             self.delivered[number] = 1
         self._may_repeat = False
 
+    def check_events(self, warnings):
+        for problem in self.outbox.problems(self._nodes[-1], {self.id: self.server}, warnings):
+            self.trace.violate(problem)
+
     def check_removal(self):
         if self.server.connections or any(self.id in task.get_name() for task in asyncio.all_tasks()):
             self.trace.violate("left a connection or a task")
@@ -186,7 +192,7 @@ class Link:
         for _ in range(self.trace.random.randint(1, 3)):
             self.server.add_message()
             if self.kind == "webhook":
-                await self._any_node.publish(self.id, self.server.newest)
+                await self.outbox.publish(self._any_node, self.id, self.server.newest, [self.id])
 
     async def drop(self):
         self._may_repeat |= self.kind == "webhook"

@@ -1,5 +1,8 @@
 """
-A simulated webhook receiver that checks whether acknowledged events are delivered.
+A simulated webhook receiver that accounts for every acknowledged event.
+
+For each of its webhooks, an event is accepted by the receiver, still in the event store, discarded by the app, or
+counted and logged as dropped.
 
 A request that has been sent arrives even if the sending process dies. A response arrives only if that process is still
 running.
@@ -52,6 +55,9 @@ class SimReceiver:
         refuses: Every connection attempt fails.
         fails: Records the event but responds with 500.
         silent: Does not respond.
+        down: The webhooks whose requests get a 500.
+        discarded: The deliveries that the app has asked to discard.
+        warnings: What the nodes have logged about the event store; None if that isn't recorded.
         arrived: How many times each event arrived.
         violations: A description of each invariant violation.
     """
@@ -68,9 +74,13 @@ class SimReceiver:
         self.refuses = False
         self.fails = False
         self.silent = False
+        self.down: set[str] = set()
+        self.discarded: set[Key] = set()
+        self.warnings: list[str] | None = None
+        self._accepted: set[Key] = set()
         self.arrived: Counter[Key] = Counter()
         self.violations: list[str] = []
-        self._promised: dict[Key, bool] = {}  # -> whether delivery is at most once
+        self._promised: dict[Key, bool] = {}  # -> whether it may become a dead letter
         self._now = now
         self._trace = trace
         self._call_later = call_later
@@ -85,7 +95,7 @@ class SimReceiver:
         Record that an event was acknowledged, and which webhooks existed before it was published.
 
         Args:
-            subscriptions: The id of each webhook, and whether it gets an event at most once.
+            subscriptions: The id of each webhook, and whether its deliveries may become dead letters.
         """
         self._promised.update(((name, id), once) for name, once in subscriptions)
 
@@ -101,9 +111,10 @@ class SimReceiver:
                 self._violate(f"{key[1]} was posted to {key[0]} {self.arrived[key]} times")
             if self.silent:
                 return
-            if not self.fails:
+            status = 500 if self.fails or key[0] in self.down else 204
+            if status == 204:
+                self._accepted.add(key)
                 self._order.accepted(*key)
-            status = 500 if self.fails else 204
             self._call_later(_LATENCY_S * self.random(), lambda: answer(status))
 
         self._call_later(_LATENCY_S * self.random(), arrive)
@@ -119,13 +130,28 @@ class SimReceiver:
         for state in states:
             ids = {event.number: event.id for event in state.event_store.events.values()}
             there = {(d.resource, ids[d.event]): d for d in state.event_store.deliveries()}
+            missing: dict[str, list[str]] = {}
             for key, once in self._promised.items():
                 delivery = there.get(key)
-                if not self.arrived[key] and delivery is None:
-                    found.append(f"{key[1]} was never delivered to {key[0]} and is missing from the event store")
+                if delivery is None and key not in self._accepted and key not in self.discarded:
+                    missing.setdefault(key[0], []).append(key[1])
                 if delivery is not None and not once and delivery.state.value == DeliveryState.DEAD.value:
                     found.append(f"{key[1]} is a dead letter of {key[0]}: {delivery.reason}")
+            found += filter(None, (self._unaccounted(state, webhook, lost) for webhook, lost in missing.items()))
         return found
+
+    def _unaccounted(self, state: State, webhook: str, lost: list[str]) -> str:
+        """Return a violation unless the *lost* events were counted and logged."""
+        # A node may run a version that counts nothing.
+        dropped = state.event_store.dropped(webhook) if hasattr(state.event_store, "dropped") else 0
+        if len(lost) > dropped:
+            return f"{webhook} has lost {len(lost)} events, but only {dropped} count as dropped: {', '.join(lost)}"
+        # A warning names only the first few webhooks.
+        if self.warnings is not None and not any(
+            repr(webhook) in one or "more webhooks" in one for one in self.warnings
+        ):
+            return f"{dropped} deliveries of {webhook} were dropped without a warning"
+        return ""
 
     def unsettled(self, state: State) -> str:
         """Describe a delivery that is still in progress, or return "" if there is none."""

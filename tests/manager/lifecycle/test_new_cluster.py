@@ -75,7 +75,7 @@ async def test_event_waits_for_the_first_list(cluster):
     await assert_unsent(drm.publish("orders", 1, event_id="e", timeout=2), "first list of the source 'hooks'")
     publishing = asyncio.create_task(drm.publish("orders", 1, event_id="e"))
     await drm.add(shop.webhook("added", "news"))
-    await asyncio.sleep(3)
+    await assert_unsent(drm.publish("news", 1, timeout=3), "first list")
     assert not publishing.done()
     shop.database = "works"
 
