@@ -5,8 +5,8 @@ Measures how a busy app affects its node.
 
 Three nodes hold websockets. In each row, the event loop of the leader's app computes continuously, for the given
 milliseconds per iteration. Nothing should move. With "inf" the loop never yields, so the node must give up its lease
-after `stall_timeout`. With --partition the node is also isolated and must close everything it holds. The third party's
-connection log shows the closed connections and any overlaps.
+after `stall_timeout`, 5 s here. With --partition the node is also isolated and must close everything it holds. The
+third party's connection log shows the closed connections and any overlaps.
 """
 
 from __future__ import annotations
@@ -62,6 +62,7 @@ def measure(witness: Witness, directory: Path, iteration_s: float, options: argp
         NODES,
         resources=definitions,
         lease_ttl_s=TTL_S,
+        settings={"stall_timeout": 5},
         directory=directory,
         program=program,
         with_links=options.partition,

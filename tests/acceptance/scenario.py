@@ -147,13 +147,14 @@ def make_scenario(
     data_dirs: Mapping[str, Path] | None = None,
     program: Sequence[str] = PROGRAM,
     even_after_s: float | None = 0.0,
+    settings: Mapping[str, object] | None = None,
 ) -> Iterator[Scenario]:
     """
     Yield a scenario in which only the third party is running.
 
     Args:
         listed: Whether each node's configuration file lists the resources; otherwise the test must add them.
-        with_links, data_dirs, program, even_after_s: See `ProcessCluster`.
+        with_links, data_dirs, program, even_after_s, settings: See `ProcessCluster`.
     """
     directory.mkdir(exist_ok=True)
     with Witness(directory) as witness:
@@ -167,6 +168,7 @@ def make_scenario(
             program=program,
             with_links=with_links,
             even_after_s=even_after_s,
+            settings=settings,
         )
         with cluster:
             try:

@@ -23,6 +23,7 @@ from tests.servers import redis_server
 from tests.waiting import PATIENCE_S, wait_until
 
 PROGRAM = with_app("tests.acceptance.ordinary_app:set_up")
+SETTINGS = {"stall_timeout": 5}
 
 
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
@@ -36,7 +37,7 @@ def test_a_blocked_event_loop_costs_the_lease_and_nothing_else(
     file.touch()
     monkeypatch.setenv("ORDINARY_LOOP", loop)
     monkeypatch.setenv("ORDINARY_BLOCKED", str(file))
-    with make_scenario(tmp_path, resources=30, program=PROGRAM) as scenario:
+    with make_scenario(tmp_path, resources=30, program=PROGRAM, settings=SETTINGS) as scenario:
         scenario.start_all()
         blocked = scenario.cluster["b"]
 
@@ -54,7 +55,7 @@ def test_busy_event_loop_keeps_the_lease(tmp_path: Path, monkeypatch: pytest.Mon
     """The app gets more messages than it can process, and its many system calls starve other threads."""
     monkeypatch.setenv("ORDINARY_LOOP", loop)
     monkeypatch.setenv("ORDINARY_TURN", "0.002")
-    with make_scenario(tmp_path, resources=30, program=PROGRAM) as scenario:
+    with make_scenario(tmp_path, resources=30, program=PROGRAM, settings=SETTINGS) as scenario:
         scenario.start_all()
         began_s = time.monotonic()
         busy = scenario.cluster.leader()
@@ -76,7 +77,7 @@ def test_a_debugger_that_stops_all_threads_costs_the_lease_and_nothing_else(
 ):
     """VS Code and PyCharm do this at a breakpoint. The node's threads keep running, so it releases in time."""
     pytest.importorskip("debugpy", reason="debugpy is not installed (pip install debugpy)")
-    with Ports() as ports, make_scenario(tmp_path, resources=30, program=PROGRAM) as scenario:
+    with Ports() as ports, make_scenario(tmp_path, resources=30, program=PROGRAM, settings=SETTINGS) as scenario:
         port = ports.reserve()
         monkeypatch.setenv("ORDINARY_DEBUGGER", str(port))
         scenario.start_all()
@@ -138,7 +139,7 @@ def one_of_each_kind(directory: Path, *others: dict[str, object]) -> Iterator[tu
         Quotes() as quotes,
         redis_server(directory) as redis,
         socket.create_server(("127.0.0.1", 0)) as listener,  # the kernel lets clients in, also if nobody accepts them
-        make_scenario(directory, resources=0, program=PROGRAM) as scenario,
+        make_scenario(directory, resources=0, program=PROGRAM, settings=SETTINGS) as scenario,
     ):
         port = listener.getsockname()[1]
         quotes.quote = "[]"
@@ -183,7 +184,7 @@ def connected(pid: int) -> set[int]:
 def test_blocked_log_output_is_harmless(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     """A terminal that was stopped with Ctrl-S, or a pipe whose reader hangs."""
     monkeypatch.setenv("ORDINARY_LOG", "unread")
-    with make_scenario(tmp_path, resources=30, program=PROGRAM) as scenario:
+    with make_scenario(tmp_path, resources=30, program=PROGRAM, settings=SETTINGS) as scenario:
         scenario.start_all()
 
         for _ in range(3):
@@ -200,7 +201,7 @@ def test_blocked_log_output_is_harmless(tmp_path: Path, monkeypatch: pytest.Monk
 
 def test_forked_child_that_outlives_its_node_retains_no_node_resources(tmp_path: Path):
     """It keeps no connections, ports or data directory lock, so the node can restart beside it."""
-    with make_scenario(tmp_path, resources=30, program=PROGRAM) as scenario:
+    with make_scenario(tmp_path, resources=30, program=PROGRAM, settings=SETTINGS) as scenario:
         scenario.start_all()
         node = scenario.cluster["b"]
         os.kill(node.pid, signal.SIGUSR2)

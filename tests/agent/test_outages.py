@@ -5,8 +5,10 @@ import asyncio
 import pytest
 
 from pydrm.agent.outages import BURST
+from pydrm.core.commands.handles import Blame
 from pydrm.errors import Permanent, Temporary
 from pydrm.system.backoff import Backoff
+from tests.agent.agent_cluster import LoopClock
 from tests.agent.scripted import Provider, in_virtual_time, raising, responding, working
 from tests.core.build import numbered
 
@@ -94,6 +96,19 @@ async def test_recovery_does_not_restart_a_permanent_failure(origin):
     provider = await failing(raising(lambda: Temporary("down", origin=origin)), 3)
     provider.scripts["r0002"] = raising(lambda: Permanent("closed", origin=origin))
     provider.handle("r0002").reconnect()
+    await asyncio.sleep(10)
+    await provider.repair("r0000")
+    await asyncio.sleep(10)
+
+    assert sorted(provider.attempts) == ["r0000", "r0001"]
+
+
+@in_virtual_time
+async def test_recovery_does_not_end_the_quarantine_of_blocking_code():
+    provider = await failing(raising(lambda: Temporary("down", origin="app")), 3)
+    now_ms = round(LoopClock().wall() * 1000)
+    for at_ms in (now_ms - 1, now_ms):
+        provider.do(Blame("r0002", provider.claim("r0002").token, "order", at_ms))
     await asyncio.sleep(10)
     await provider.repair("r0000")
     await asyncio.sleep(10)

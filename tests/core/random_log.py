@@ -42,6 +42,7 @@ from pydrm.core.commands.event_store import (
     Verdict,
 )
 from pydrm.core.commands.handles import (
+    Blame,
     Failure,
     GiveUp,
     HandleRef,
@@ -208,6 +209,7 @@ class RandomLog:
                 (3, self._remove_configured),
                 (2, self._add_newer),
                 (3, self._fail),
+                (3, self._blame),
                 (6, self._describe_newer),
                 (0 if protocol_active(self.state.settings, PROTOCOL) else 10, self._join),
                 (0 if protocol_active(self.state.settings, PROTOCOL) else 3, self._raise_protocol),
@@ -513,6 +515,10 @@ class RandomLog:
             Failure(claim.resource, claim.slot, claim.token, "refused", failing_s, self._streak()) for claim in some
         )
         return GiveUp(node.name, node.incarnation, failures, 60_000)
+
+    def _blame(self) -> Command:
+        token = self.state.next_number - self.random.choice([0, 0, 100])
+        return Blame(self.random.choice(IDS[:5]), token, "order", 1_800_000_000_000 + self.random.randrange(10**7))
 
     def _end_quarantine(self) -> Command:
         if not self.state.quarantined:

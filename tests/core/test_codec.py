@@ -49,6 +49,7 @@ from pydrm.core.commands.event_store import (
     Verdict,
 )
 from pydrm.core.commands.handles import (
+    Blame,
     Failure,
     GiveUp,
     HandleRef,
@@ -165,6 +166,7 @@ COMMANDS: list[Command] = [
     ResumeResources(("one",)),
     GiveUp("a", 4, (Failure("one", 0, 11, "refused"),), 60_000),
     EndQuarantine("one", 12),
+    Blame("one", 11, "order", 1_800_000_000_123),
     Publish("evt_1", "a.b", b"\x00{}", "application/json", True, Publisher("one", 0, 11)),
     ClaimDeliveries("a", 4, (Claim("one", 0, 11, 77, 2, True),)),
     SettleDeliveries("a", 4, tuple(Settlement("one", 11, 77, 2, verdict, 5000, "why") for verdict in Verdict)),
@@ -219,6 +221,7 @@ NUMBERS = {
     ResumeResources: 19,
     GiveUp: 20,
     EndQuarantine: 21,
+    Blame: 97,
     Publish: 22,
     ClaimDeliveries: 23,
     SettleDeliveries: 24,

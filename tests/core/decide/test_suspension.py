@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from pydrm.core.commands.handles import Failure, GiveUp, HandleReport, Report
+import pytest
+
+from pydrm.core.commands.handles import Blame, Failure, GiveUp, HandleReport, Report
 from pydrm.core.commands.resources import AddResources, EndQuarantine, PauseResources, RemoveResources, ResumeResources
 from pydrm.core.state.records.assignments import Condition, Phase
 from pydrm.core.state.records.definitions import SuspensionCause
 from pydrm.core.state.responses import Done, Reason, Rejected
-from tests.core.build import Cluster, add, cluster, define, numbered, rejected
+from tests.core.build import Cluster, add, cluster, define, numbered, rejected, through_bytes
+from tests.core.timed_cluster import timed_cluster
 
 
 def pause(cluster: Cluster, *ids: str) -> None:
@@ -281,3 +284,97 @@ def test_node_without_a_lease_cannot_give_up() -> None:
     outcome = c.apply(GiveUp(former.node, former.incarnation, (Failure("r", 0, former.token, "down"),), 60_000))
 
     assert rejected(outcome) is Reason.EXPIRED
+
+
+# --- code that blocks the event loop ---------------------------------------------------------------------------------
+
+MINUTE_MS = 60_000
+
+
+def blame(c: Cluster, minute: int) -> Blame:
+    return Blame("r0000", c.token("r0000"), "order", 1_800_000_000_000 + minute * MINUTE_MS)
+
+
+def blamed_twice() -> Cluster:
+    c = timed_cluster(resources=1)
+    c.do(blame(c, 0))
+    c.do(blame(c, 1))
+    c.release("r0000")
+    return c
+
+
+def test_second_lost_lease_within_an_hour_quarantines_the_resource() -> None:
+    """Also if the blame arrives after its node has expired, and the resource has moved."""
+    c = timed_cluster(resources=1)
+    c.do(blame(c, 0))
+    second = blame(c, 60)
+    c.expire(c.holder("r0000"))
+    assert c.phase("r0000") is Phase.HELD
+
+    assert c.do(second) == Done()
+
+    assert c.phase("r0000") is Phase.RELEASING
+    assert c.state.suspension_reason("r0000") == "order blocked the event loop, which cost a node its lease 2 times"
+    assert through_bytes(c.state).is_blamed("r0000")
+    assert through_bytes(c.state).digest == c.digest
+
+
+def test_quarantine_doubles_up_to_a_day_and_is_forgotten_after_a_quiet_hour() -> None:
+    c, minute, minutes = blamed_twice(), 1, []
+
+    for quiet in [60] * 9 + [61]:
+        suspension = c.record("r0000").suspension
+        minutes.append(suspension.duration_ms // MINUTE_MS)
+        c.do(EndQuarantine("r0000", suspension.number))
+        minute += minutes[-1] + quiet
+        c.do(blame(c, minute))
+        if c.state.quarantined:
+            c.release("r0000")
+
+    assert minutes == [10, 20, 40, 80, 160, 320, 640, 1280, 1440, 1440]
+    assert c.phase("r0000") is Phase.HELD
+
+
+@pytest.mark.parametrize(
+    ("command", "counts_on"), [(ResumeResources(("r0000",)), True), (add("r0000", url="x"), False)]
+)
+def test_resume_and_a_new_definition_end_the_quarantine(command: ResumeResources, counts_on: bool) -> None:
+    c = blamed_twice()
+
+    c.do(command)
+
+    assert (c.phase("r0000"), c.state.is_blamed("r0000")) == (Phase.HELD, False)
+    c.do(blame(c, 2))
+    assert c.state.is_blamed("r0000") is counts_on
+
+
+def test_repeated_blame_counts_once() -> None:
+    c = timed_cluster(resources=1)
+
+    assert [rejected(c.apply(blame(c, 0))) for _ in range(2)] == [None, Reason.STALE]
+    assert not c.state.quarantined
+
+
+@pytest.mark.parametrize("command", [add("r0000", url="x"), RemoveResources(("r0000",))])
+def test_blame_of_an_old_definition_is_rejected(command: AddResources) -> None:
+    c = timed_cluster(resources=1)
+    late = blame(c, 0)
+    c.do(command)
+
+    assert rejected(c.apply(late)) is Reason.STALE
+
+
+def test_blame_does_not_replace_a_pause() -> None:
+    c = timed_cluster(resources=1)
+    c.do(blame(c, 0))
+    pause(c, "r0000")
+
+    c.do(blame(c, 1))
+
+    assert c.record("r0000").suspension.cause is SuspensionCause.PAUSED
+
+
+def test_blame_needs_protocol_7() -> None:
+    c = timed_cluster(resources=1, protocol=6)
+
+    assert rejected(c.apply(blame(c, 0))) is Reason.UNSUPPORTED

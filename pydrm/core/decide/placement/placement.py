@@ -8,6 +8,8 @@ Placement: assigns waiting resources to nodes, and moves resources to balance th
     Rule 3.  A resource that no node can hold waits, at no CPU cost: see `candidates`.
     Rule 4.  One step changes a limited number of assignments; `Place` continues with the rest.
     Rule 5.  Nothing is placed or moved during a recovery: see `recovery`.
+    Rule 6.  For a new resource, one that was given up counts on the node that first gave it up, as in `rebalance`.
+             Otherwise rebalancing would soon move the new one. Since protocol 7.
 
 The stages run after every command, each on the result of the previous one. `admit` runs as part of an add, so the first
 change of a new resource already has the holder that the stages would have chosen.
@@ -163,20 +165,35 @@ def _place(
 ) -> None:
     nodes = candidates.nodes
     loads = Loads(loads_of(state, candidates), candidates.capacities)
+    steady = _steady_loads(state, candidates)
     for assignment in waiting:
         # An assignment with no eligible node does not count towards the limit, so it cannot block the queue.
         if limit <= 0:
             break
-        name = candidates.choose(loads, assignment, assignment.previous)
+        is_new = not assignment.previous and not assignment.failed
+        name = candidates.choose(steady if steady and is_new else loads, assignment, assignment.previous)
         if name is None:
             continue
         loads.add(name, assignment.weight)
+        if steady and not assignment.failed:
+            steady.add(name, assignment.weight)
         limit -= 1
         record = draft.record(assignment.resource)
         assert record is not None
         holder = Holder(name, nodes[name].incarnation, draft.number(), record.revision)
         held = replace(assignment, phase=Phase.HELD, holder=holder, ticket=0, previous="")
         draft.change(held, cause)
+
+
+def _steady_loads(state: State, candidates: Candidates) -> Loads | None:
+    """Return the loads under rule 6, or None if it doesn't apply."""
+    index = state.index
+    if not index.given_up_by or not protocol_active(state.settings, Since.STEADY_PLACEMENT):
+        return None
+    loads = loads_of(state, candidates)
+    for name, node in candidates.nodes.items():
+        loads[name] += index.given_up_by.get((name, node.incarnation), 0) - index.given_up_at.get(name, 0)
+    return Loads(loads, candidates.capacities)
 
 
 def _drain(state: State, draft: Draft, candidates: Candidates, limit: int) -> None:

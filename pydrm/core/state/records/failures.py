@@ -64,3 +64,23 @@ class Failing(msgspec.Struct, frozen=True, gc=False, array_like=True):
     def parts(self) -> tuple[object, ...]:
         parts = (self.resource, self.since_ms, self.fault.origin.value, self.fault.cause, self.fault.while_open)
         return (*parts, self.origin_since_ms, self.scope.value) if self.origin_since_ms else parts
+
+
+class LostLeases(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """
+    The leases that a resource's code has cost, by blocking the event loop. Since protocol 7.
+
+    Attributes:
+        count: How many there were in a row.
+        token, at_ms: Those of the latest `Blame`.
+        quarantine: The number of the quarantine that it began, or 0.
+    """
+
+    resource: str
+    count: int = 0
+    token: int = 0
+    at_ms: int = 0
+    quarantine: int = 0
+
+    def parts(self) -> tuple[object, ...]:
+        return msgspec.structs.astuple(self)

@@ -49,6 +49,20 @@ def test_working_resources_stay(seed, failing_s):
     assert through_bytes(cluster.state).digest == cluster.state.digest
 
 
+@pytest.mark.parametrize(("protocol", "moves"), [(6, True), (7, False)])
+def test_new_resources_are_placed_where_they_can_stay(protocol, moves):
+    cluster, working, fail = outage(0, protocol=protocol)
+    tokens = {id: cluster.token(id) for id in working}
+
+    for id in [f"new{number}" for number in range(20)]:
+        fail(5)
+        cluster.apply(add(id))
+        tokens[id] = cluster.token(id)
+    fail(20)
+
+    assert any(cluster.token(id) != token for id, token in tokens.items()) is moves
+
+
 def test_protocol_5_still_moves_them():
     cluster, working, fail = outage(0, protocol=5)
     tokens = [*map(cluster.token, working)]
