@@ -237,3 +237,40 @@ def test_failed_messages_are_forgotten_after_15_quiet_minutes():
         assert b.resource("r")["origin"] is None
 
     run(scenario)
+
+
+def test_close_code_after_a_login_is_no_evidence_against_the_third_party():
+    rejected = []
+
+    def register_logins(drm):
+        register(Counter(), drm)
+
+        @drm.on_connect
+        async def login(connect):
+            rejected.append((connect.resource.id, connect.rejected))
+            assert await (await connect.open()).receive() == "welcome"
+
+        @drm.on_connect
+        async def headers(connect):
+            pass
+
+    def closed(lasts_s=30, code=4004, reason="no data", on_connect="login"):
+        return socket("", '"welcome"', lasts_s=lasts_s, code=code, reason=reason, on_connect=on_connect, decode="json")
+
+    expected = {
+        "quiet": ("unknown", closed()),
+        "soon": ("third_party", closed(lasts_s=4)),
+        "expired": ("third_party", closed(reason="token expired")),
+        "no login": ("third_party", closed(on_connect="headers")),
+    }
+
+    async def scenario(cluster):
+        drm = await cluster.start_node(register_logins)
+        for id, (_, (kind, serve, fields)) in expected.items():
+            await drm.add(Resource(id, kind=kind, url=f"ws://{await cluster.serve_http(serve)}/", **fields))
+        await asyncio.sleep(200)
+
+        assert {row["id"]: row["origin"] for row in drm.resources()} == {id: one[0] for id, one in expected.items()}
+        assert [is_rejected for id, is_rejected in rejected if id == "quiet"][:3] == [False, True, True]
+
+    run(scenario)
