@@ -277,6 +277,53 @@ async def test_why_advises_refresh_for_a_failed_resource_of_a_source() -> None:
         assert "add" not in drm.why("a")["remedy"]
 
 
+@scenario
+async def test_source_that_skips_entries_is_failing_until_they_are_corrected() -> None:
+    async with synced("a") as (drm, table):
+        table.errors.append(Temporary("down", origin="third_party"))
+        table.set("ab", {"id": "bob", "kind": "websocket", "url": "example.com"})
+
+        assert "1 entry was skipped" in (await refresh(drm)).detail
+        await until(lambda: drm.resource("feed")["origin"] == "unknown")
+        first = drm.resource("feed")
+        assert (first["state"], first["cause"], ids(drm)) == (
+            "open",
+            "some entries of the list are invalid",
+            ["a", "b"],
+        )
+
+        await refresh(drm)
+        assert drm.resource("feed") == first
+        table.set("ab")
+        await refresh(drm)
+        await until(lambda: drm.status()["failing"]["total"] == 0)
+
+
+@scenario
+async def test_why_gives_the_redacted_reasons_of_the_first_skipped_entries() -> None:
+    def error(id: str) -> str:
+        with pytest.raises(ClusterRefused) as raised:
+            drm.why(id)
+        assert raised.value.reason == "not-found"
+        return str(raised.value)
+
+    async with synced("a") as (drm, table):
+        url = "https://bob:hunter2@example.com/"
+        for padding in ("", "é" * 100):
+            ids = [f"r{number}{padding}" for number in range(100)]
+            table.set("a", *({"id": id, "kind": "webhook", "url": url, "topics": "t"} for id in ids))
+            await refresh(drm)
+            await until(lambda: drm.status()["failing"]["total"])
+
+            assert "the source feed skipped it" in error(ids[1]) and "url" in error(ids[1])
+            assert "hunter2" not in error(ids[1])
+            assert error(ids[20]) == f"there is no resource {ids[20]!r}"
+
+        table.set("a", {"id": "other", "kind": "unknown"})
+        await refresh(drm)
+        assert "skipped" not in error(ids[1])
+
+
 def test_refresh_works_through_the_client_and_the_cli(capsys: pytest.CaptureFixture[str]) -> None:
     async def run() -> None:
         async with synced("ab") as (drm, table), AdminServer(drm, "127.0.0.1:0") as server:

@@ -15,7 +15,7 @@ from pydrm.core.state import history
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.responses import Done
 from pydrm.manager.views.history import history_of, watch
-from pydrm.manager.views.why import why_of
+from pydrm.manager.views.why import LocalFacts, why_of
 from pydrm.system.clock import SystemClock
 from tests.core.build import Cluster, add, cluster, numbered, remove
 from tests.core.timed_cluster import timed_cluster
@@ -132,7 +132,7 @@ def test_why_gives_a_remedy_for_a_budget_wait():
     built.apply(add("r1", "r2", group="g"))
     assert built.do(SetBudget("g", connections_per_node=1)) == Done(updated=1)
     assert built.take("r1") == ["r1"]
-    full = "the limit of g on connections per node (1) has been reached: pydrm budgets set g"
+    full = "g has reached its limit connections_per_node = 1; to raise it: pydrm budgets set g --connections-per-node N"
     assert [why_of(built.state, id)["remedy"] for id in ("r1", "r2")] == ["", full]
 
     built.start_cooldown("g", 30_000)
@@ -140,3 +140,27 @@ def test_why_gives_a_remedy_for_a_budget_wait():
     assert (
         why_of(built.state, "r2")["remedy"] == "g is rate limited for up to 30 s; to retry now: pydrm budgets resume g"
     )
+
+
+def test_why_gives_the_reason_of_a_move_in_the_past_tense():
+    built = cluster("a", "b", resources=["r"])
+    report(built, "r", Condition.OPEN)
+
+    built.drain("a")
+    built.settle()
+
+    assert why_of(built.state, "r")["here"] == "moved from a, because a was shutting down; assigned to b"
+
+
+@pytest.mark.parametrize(
+    ("has_started", "because"),
+    [
+        (True, "a is opening it"),
+        (False, "a has queued it, and opens others first"),
+        (None, "a has queued or is opening it"),
+    ],
+)
+def test_why_tells_queued_from_connecting_as_far_as_it_knows(has_started, because):
+    state = cluster("a", resources=["r"]).state
+
+    assert why_of(state, "r", local=LocalFacts(has_started=has_started))["because"] == because
