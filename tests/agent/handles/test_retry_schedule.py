@@ -8,7 +8,7 @@ from pydrm.core.state.records.failures import Scope
 from pydrm.errors import Reconnect, Temporary
 from pydrm.system.backoff import Backoff
 from tests.agent.agent_cluster import until
-from tests.agent.scripted import Provider, in_virtual_time, raising, responding
+from tests.agent.scripted import Provider, in_virtual_time, raising, responding, working
 
 pytestmark = pytest.mark.pure
 
@@ -95,14 +95,42 @@ async def test_revoked_key_causes_few_logins_and_every_node_tries_it(script):
     assert set(provider.nodes_of("r")) == set("abc")
 
 
-@pytest.mark.parametrize(("interval_s", "longest_s"), [(40, 40), (86_400, 60)])
-@in_virtual_time
-async def test_poll_soon_waits_for_its_interval_or_the_quarantine(interval_s, longest_s):
-    provider = Provider(responding(500, interval_s=interval_s), give_up_after=0)
-    provider.add("r")
-    await until(lambda: len(provider.attempts["r"]) == 5, 200)
+async def on_last_node(elsewhere, on_last):
+    """Return a provider whose resource has just reached the last of three nodes."""
 
-    assert provider.waits("r") == pytest.approx([1.1 * least for least in (1, 8, longest_s, longest_s)], rel=0.11)
+    async def script(hold):
+        is_last = [*dict.fromkeys(provider.nodes_of("r"))].index(hold.node) == 2
+        await (on_last if is_last else provider.elsewhere)(hold)
+
+    provider = Provider(script, "abc")
+    provider.elsewhere = elsewhere
+    provider.add("r")
+    await until(lambda: len(set(provider.nodes_of("r"))) == 3, 60)
+    return provider
+
+
+@pytest.mark.parametrize(
+    ("elsewhere", "on_last", "has_recovered", "is_back"),
+    [(500, 403, False, True), (403, 403, True, True), (403, 403, False, False), (500, 404, True, False)],
+)
+@in_virtual_time
+async def test_last_node_starts_another_round_if_the_fault_may_be_its_own(elsewhere, on_last, has_recovered, is_back):
+    provider = await on_last_node(responding(elsewhere), responding(on_last))
+    await asyncio.sleep(45 if has_recovered else 5)
+    provider.elsewhere = working
+    if has_recovered:
+        provider.handle("r").end_backoff(in_app=False)
+    await asyncio.sleep(3 if has_recovered else 40)
+
+    assert provider.is_open("r") == is_back
+
+
+@in_virtual_time
+async def test_nodes_that_fail_in_different_ways_do_not_take_turns_forever():
+    provider = Provider(lambda hold: responding(403 if hold.node == "a" else 407)(hold), "ab")
+    provider.add("r")
+
+    await until(lambda: provider.state.quarantined, 1000)
 
 
 @pytest.mark.parametrize(
@@ -132,3 +160,16 @@ async def test_drop_after_a_quarantine_reconnects_at_once_only_after_work(open_s
     await asyncio.sleep(open_s + 0.5)
 
     assert (provider.is_open("r"), "r" in provider.state.quarantined) == (has_worked, not has_worked)
+
+
+@in_virtual_time
+async def test_first_reconnect_after_a_quarantine_does_not_rest():
+    provider = Provider(responding(500))
+    provider.add("r")
+    await until(lambda: provider.state.quarantined)
+    scripts = [raising(lambda: Reconnect("the token has expired")), working]
+    provider.script = lambda hold: scripts.pop(0)(hold)
+    await until(lambda: len(scripts) == 1, 70)
+    await asyncio.sleep(31)
+
+    assert provider.is_open("r")
