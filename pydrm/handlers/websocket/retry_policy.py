@@ -47,9 +47,9 @@ def failed_attempt(error: Exception, open_timeout_s: float, clock: Clock) -> Fai
         case ConnectionClosed():
             return FailedAttempt(f"connection lost: {error}", reached=True, brief="the connection was lost")
         case InvalidStatus():
-            return rejection(response_of(error), clock)
+            return rejection(response := response_of(error), clock).with_body(response.body)
         case RedirectFailed(response=response):
-            return failed_response(str(error), response, clock)
+            return failed_response(str(error), response, clock).with_body(response.body)
         case ProxyRefused(response=reply):
             return failed_response(f"cannot connect: {error}", reply, clock, by_proxy=True)
         case TimeoutError():

@@ -19,6 +19,7 @@ from websockets.headers import build_authorization_basic, build_extension, build
 from websockets.http11 import USER_AGENT, Response
 from websockets.utils import accept_key
 
+from pydrm.agent.handles.failure import ERROR_BODY_BYTES_MAX
 from pydrm.handlers.http.response import HEAD_END, header_fields
 
 HEAD_BYTES_MAX = 256 * 1024
@@ -28,6 +29,7 @@ _OF_UPGRADES = ("connection", "upgrade", "sec-websocket-")
 _HTTP = b"HTTP/1."
 # An upgrade needs HTTP/1.1 (RFC 6455, section 4.2.2).
 _STATUS = re.compile(rb"HTTP/1\.(?:1|0(?! 1)) ([1-5][0-9][0-9])[ \r\n]")
+_CHUNK = re.compile(rb"(?:\r?\n)?([0-9a-fA-F]{1,15})[^\n]*\n")
 
 # Thousands of connections go to a few hosts.
 _host = lru_cache(maxsize=256)(build_host)
@@ -58,8 +60,24 @@ def request_of(protocol: ClientProtocol, given: Mapping[str, str]) -> bytes:
     return f"GET {uri.resource_name} HTTP/1.1\r\n{lines}\r\n\r\n".encode("latin-1")
 
 
+def set_error_body(response: Response, received: bytes) -> bool:
+    """Set the body of a rejection from the bytes *received* after its headers. Return whether that is enough."""
+    lengths = [int(text) for text in response.headers.get_all("Content-Length") if re.fullmatch("[0-9]{1,18}", text)]
+    if "chunked" in "".join(response.headers.get_all("Transfer-Encoding")).lower():
+        chunks, start, is_complete = [], 0, False
+        while not is_complete and (line := _CHUNK.match(received, start)):
+            start = line.end() + int(line[1], 16)
+            chunks.append(received[line.end() : start])
+            is_complete = start == line.end()
+        body = b"".join(chunks)
+    else:
+        body, is_complete = (received[: lengths[0]], len(received) >= lengths[0]) if lengths else (received, False)
+    response.body = body[:ERROR_BODY_BYTES_MAX]
+    return is_complete or len(body) >= ERROR_BODY_BYTES_MAX or len(received) >= 4 * ERROR_BODY_BYTES_MAX
+
+
 class ResponseParser:
-    """Parses the status and headers of the handshake response. The body of an error response is ignored."""
+    """Parses the status and headers of the handshake response."""
 
     __slots__ = ("_protocol", "_unread")
 
@@ -94,6 +112,11 @@ class ResponseParser:
         if len(unread) >= HEAD_BYTES_MAX:
             raise InvalidMessage(f"the headers of the response take more than {HEAD_BYTES_MAX // 1024} KiB")
         return None
+
+    def read_body(self, rejection: Response, data: bytes) -> bool:
+        """After `read` has raised InvalidStatus, consume more *data*. See `set_error_body`."""
+        self._unread += data
+        return set_error_body(rejection, bytes(self._unread[: 4 * ERROR_BODY_BYTES_MAX]))
 
     def _check(self, status: int, headers: list[tuple[str, str]]) -> None:
         """Validate the response and negotiate extensions. Skipped for a plain 101."""
