@@ -28,7 +28,7 @@ from tests.released.stored_cluster import RELEASES
 CURRENT = Version()
 
 # Import statements, and the module names that are passed to `import_module`.
-_PACKAGE = re.compile(r'(?<=from )pydrm(?=[ .])|(?<=import )pydrm\b|(?<=")pydrm(?=\.[a-z_.]+")')
+_PACKAGE = re.compile(r'(?<=from )pydrm(?=[ .])|(?<=import )pydrm\b|(?<=")pydrm(?=\.[a-z_.{}]+")')
 
 # The simulator's checks read these attributes, which had other names before 0.4.0: class, new name, old name.
 _RENAMED = (
