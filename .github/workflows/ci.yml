@@ -17,7 +17,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        environment: [quick, manifests, slow, pure, docs, simulation, acceptance, kubernetes, lowest, py312, py313, py314]
+        environment: [quick, manifests, slow, pure, docs, simulation, acceptance, kubernetes, lowest, py312, py313, py314, py315]
     runs-on: ubuntu-latest
     # As root in Debian, .ci/run installs the servers for the tests. Tests of full disks and power cuts mount
     # loop devices, which needs a privileged container.
@@ -34,7 +34,7 @@ jobs:
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - name: Install the other Pythons
         if: startsWith(matrix.environment, 'py3')
-        run: pip install uv && UV_PYTHON_BIN_DIR=/usr/local/bin uv python install 3.12 3.13 3.14
+        run: pip install uv && UV_PYTHON_BIN_DIR=/usr/local/bin uv python install 3.12 3.13 3.14 3.15
       - name: Install micromamba
         if: matrix.environment == 'kubernetes'
         uses: mamba-org/setup-micromamba@v2

@@ -126,10 +126,17 @@ class Channel:
         return self._outgoing.read()
 
     def issuers(self) -> list[Certificate]:
-        """Return the CAs through which the peer's certificate was verified. Requires a completed handshake."""
-        # The public method exists only since Python 3.13, and returns DER, which the standard library cannot parse.
-        chain = self._tls._sslobj.get_verified_chain()  # type: ignore[attr-defined]
-        return [Certificate.of(issuer.get_info()) for issuer in chain[1:]]
+        """
+        Return the CAs through which the peer's certificate was verified. Requires a completed handshake.
+
+        The list is empty if Python lacks the private names that this uses. Then no expiring CA is reported.
+        """
+        try:
+            # The public method exists only since Python 3.13, and returns DER, which the standard library cannot parse.
+            chain = self._tls._sslobj.get_verified_chain()  # type: ignore[attr-defined]
+            return [Certificate.of(issuer.get_info()) for issuer in chain[1:]]
+        except (AttributeError, KeyError, TypeError):
+            return []
 
     def _handshake(self) -> None:
         try:

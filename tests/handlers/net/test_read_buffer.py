@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
+import sys
 from hashlib import shake_128
 from random import Random
 
@@ -17,6 +18,11 @@ from tests.handlers.self_signed import SelfSigned
 
 COUNT = 24
 SIZE = 700_000  # several times the buffer, so that the socket itself is paused too
+
+if_checked = pytest.mark.skipif(
+    sys.version_info[:2] not in read_buffer.CHECKED_VERSIONS,
+    reason="this version of asyncio has not been checked; see pydrm/handlers/net/read_buffer.py",
+)
 
 
 def stream_of(number):
@@ -95,11 +101,13 @@ def party(tmp_path):
     return SelfSigned(tmp_path / "party")
 
 
+@if_checked
 @pytest.mark.parametrize("layers", [1, 2])
 def test_interleaved_connections_with_paused_readers_get_their_own_bytes(party, layers):
     assert buffer_count(asyncio.run(exchange(party, layers=layers))) == 1
 
 
+@if_checked
 def test_each_loop_has_its_own_buffer(party):
     assert buffer_count([asyncio.run(exchange(party, count=2))[number] for number in range(2)]) == 2
 
