@@ -179,7 +179,9 @@ def test_calls_fail_before_their_timeout_once_the_other_voters_have_exited(leads
     assert any("this node was stopped" in line for line in cluster.trace)
 
 
-def test_node_that_loses_its_lease_does_not_join_again():
+def test_node_that_loses_its_lease_does_not_join_again(monkeypatch):
+    # Otherwise the node exits before a join could be committed.
+    monkeypatch.setattr("pydrm.manager.lifecycle.node.SERVING_POLL_S", 2 * TTL_S + 2.5)
     cluster = holding(6)
     signal(cluster, "a")
     cluster.run(1.0)

@@ -9,8 +9,10 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from pydrm.core.commands.nodes import Join
 from pydrm.core.commands.request import Command, Request
-from pydrm.core.commands.settings import AddVoter, Form
+from pydrm.core.commands.settings import AddVoter, Form, RaiseProtocol
+from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.core.decide.recovery import SKIPPED_NUMBERS
 from pydrm.core.invariants import check
 from pydrm.core.machine import Outcome
@@ -347,6 +349,14 @@ def test_an_entry_of_a_newer_version_is_not_skipped():
     opened.close()
 
     assert "entry 7" in rejection(disk)
+
+
+def test_log_that_activates_a_newer_protocol_is_rejected():
+    """Its commands can all be decoded, but this version would decide them differently."""
+    joins = [Join(name, "nonce", 0, TTL_MS, protocol=PROTOCOL + 1) for name in "abc"]
+    disk = voter(Form(LOST_ID, VOTERS, TTL_MS), *joins, RaiseProtocol(PROTOCOL + 1), add("r1"))
+
+    assert f"needs a protocol above {PROTOCOL}" in rejection(disk)
 
 
 def test_unfinished_snapshots_are_not_corruption():

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
+from pydrm.agent.events.deliveries import DeliveryAccess
 from tests.handlers.webhook.test_moves import row, started
 
 
@@ -54,3 +57,28 @@ def test_success_shares_an_entry_with_the_next_claim():
         assert [one.event_id for one in attempts] == [f"e{number}" for number in range(40)]
         assert cluster.nodes["a"].applied - before < 60
         assert cluster.verify() == []
+
+
+def test_ordered_webhook_sends_only_after_the_previous_success_is_committed(monkeypatch):
+    """Otherwise a crash would repeat the previous event after this one."""
+    settle = DeliveryAccess.settle
+
+    async def settle_late(*args, **kwargs):
+        await asyncio.sleep(0.5)
+        await settle(*args, **kwargs)
+
+    monkeypatch.setattr(DeliveryAccess, "settle", settle_late)
+    cluster, _ = started(ordered=True, answer_after_s=0.1)
+    with cluster:
+        sent, unfinished = cluster.receiver.sent, []
+
+        def record(host, *request):
+            unfinished.append((request[0][1], len(cluster.nodes[host.name].state.event_store.deliveries())))
+            sent(host, *request)
+
+        cluster.receiver.sent = record
+        for number in range(4):
+            cluster.publish(f"e{number}", via="a")
+        cluster.run(4.0)
+
+        assert unfinished[1:] == [("e1", 3), ("e2", 2), ("e3", 1)]
