@@ -45,6 +45,7 @@ class Holder:
         self._closing = asyncio.Semaphore(concurrency)
         self._any_closed = asyncio.Event()
         self._released = asyncio.Event()
+        self._expired = asyncio.Event()
         self._leaving: dict[str, asyncio.Task[None]] = {}
         self._is_stopping = False
 
@@ -52,12 +53,15 @@ class Holder:
         """Hold until SIGTERM, then hand everything over. SIGUSR1: close and open each connection once."""
         loop = asyncio.get_running_loop()
         loop.add_signal_handler(signal.SIGTERM, self._stop)
-        tasks = [spawn(self._release_closed()), spawn(self._fence_at_expiry())]
+        tasks = [spawn(self._release_closed())]
         loop.add_signal_handler(signal.SIGUSR1, lambda: tasks.append(spawn(self._reconnect_all())))
         await self._registry.join()
+        tasks.append(spawn(self._fence_at_expiry()))
         nodes: frozenset[str] = frozenset()
         owned: frozenset[str] = frozenset()
         while not self._is_stopping:
+            if not self._registry.valid_until:
+                self._expired.set()
             if self._registry.nodes != nodes:
                 nodes = self._registry.nodes
                 owned = frozenset(name for name in self._resources if self._owner(name, nodes) == self._node)
@@ -70,9 +74,9 @@ class Holder:
         while self._leaving:
             self._released.clear()
             await self._released.wait()
-        await self._registry.close()
         for task in tasks:
             task.cancel()
+        await self._registry.close()
 
     def _stop(self) -> None:
         self._is_stopping = True
@@ -138,8 +142,10 @@ class Holder:
         """Force-close everything at lease expiry, because another node may open it at any moment."""
         while True:
             left_s = self._registry.valid_until - time.monotonic()
-            if left_s > 0 or not self._held:
-                await asyncio.sleep(max(min(left_s, 1.0), 0.01))
+            if self._registry.valid_until and (left_s > 0 or not self._held):
+                self._expired.clear()
+                with contextlib.suppress(TimeoutError):
+                    await asyncio.wait_for(self._expired.wait(), max(min(left_s, 1.0), 0.01))
                 continue
             for connection in self._open.values():
                 connection.transport.abort()

@@ -5,17 +5,18 @@ PostgreSQL releases the locks when the session ends. Each node blocks on the loc
 an exit at once. Joins and released resources are announced with NOTIFY.
 
 The server gives up on a silent client after the lease, by TCP keepalives. The client sends heartbeats and closes its
-resources earlier than that. If a connection fails, the process exits, which closes them too.
+resources earlier than that, or as soon as a connection fails. It then joins again with a new session.
 """
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Coroutine, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any
 
-from psycopg import AsyncConnection
+from psycopg import AsyncConnection, OperationalError
 
 from peers.registry import MARGIN, RENEWALS_PER_TTL, batched, spawn
 
@@ -25,6 +26,7 @@ __all__ = ["PostgresLocks"]
 BATCH_SIZE = 500
 # An ending session releases its locks in no particular order, so the first attempt may be too early.
 RETRIES_S = (0.01, 0.05, 0.5)
+RECONNECT_S = 0.1
 
 NODE, RESOURCE = "1, hashtext(%s)", "hashtextextended(id, 0)"
 
@@ -50,42 +52,70 @@ class PostgresLocks:
         await subscriber.execute("LISTEN peers")
         await self._session.execute(f"SELECT pg_advisory_lock({NODE})", [self._node])
         await self._session.execute("NOTIFY peers")
-        await self._heartbeat()
         self.nodes = frozenset([self._node, *[name for name in self._joined if await _is_up(self._session, name)]])
-        self._tasks = [spawn(self._keep_alive()), spawn(self._listen(subscriber))]
-        self._tasks += [spawn(self._watch(name, waiter)) for name, waiter in zip(self._joined, waiters, strict=True)]
+        await self._heartbeat()
+        work = [self._keep_alive(), self._listen(subscriber), *map(self._watch, self._joined, waiters)]
+        self._tasks = [spawn(self._until_lost(one)) for one in work]
 
     async def rejoin(self) -> None:
-        await self.close()
-        self._tried.clear()
-        await self.join()
+        while True:
+            await self.close()
+            self._tried.clear()
+            with suppress(OperationalError):
+                return await self.join()
+            await asyncio.sleep(RECONNECT_S)
 
     async def claim(self, resources: Collection[str]) -> list[str]:
         claimed: list[str] = []
         nodes = self.nodes
-        for batch in batched([resource for resource in resources if resource not in self._tried], BATCH_SIZE):
-            # Otherwise the first node to start takes all resources, and has to release two thirds.
-            if self.nodes != nodes:
-                break
-            self._tried.update(batch)
-            query = f"SELECT id FROM unnest(%s::text[]) AS id WHERE pg_try_advisory_lock({RESOURCE})"
-            claimed += [name for (name,) in await (await self._session.execute(query, [batch])).fetchall()]
-        return claimed
+        with self._using_session() as session:
+            for batch in batched([resource for resource in resources if resource not in self._tried], BATCH_SIZE):
+                # Otherwise the first node to start takes all resources, and has to release two thirds.
+                if self.nodes != nodes or not self._is_active(session):
+                    break
+                self._tried.update(batch)
+                query = f"SELECT id FROM unnest(%s::text[]) AS id WHERE pg_try_advisory_lock({RESOURCE})"
+                claimed += [name for (name,) in await (await session.execute(query, [batch])).fetchall()]
+        return claimed if self._is_active(session) else []
 
     async def release(self, resources: Collection[str]) -> None:
-        for batch in batched(list(resources), BATCH_SIZE):
-            query = f"SELECT count(pg_advisory_unlock({RESOURCE})), pg_notify('peers', %s) FROM unnest(%s::text[]) id"
-            await self._session.execute(query, [" ".join(batch), batch])
+        query = f"SELECT count(pg_advisory_unlock({RESOURCE})), pg_notify('peers', %s) FROM unnest(%s::text[]) id"
+        with self._using_session() as session:
+            for batch in batched(list(resources), BATCH_SIZE):
+                await session.execute(query, [" ".join(batch), batch])
 
     async def deregister(self) -> None:
-        await self._session.execute(f"SELECT pg_advisory_unlock({NODE})", [self._node])
+        with self._using_session() as session:
+            await session.execute(f"SELECT pg_advisory_unlock({NODE})", [self._node])
 
     async def close(self) -> None:
-        for task in self._tasks:
-            task.cancel()
+        self._expire()
         await asyncio.wait(self._tasks)
         while self._connections:
             await self._connections.pop().close()
+
+    @contextmanager
+    def _using_session(self) -> Iterator[AsyncConnection[Any]]:
+        """Yield the session. If a query fails, all its locks count as lost."""
+        session = self._session
+        try:
+            yield session
+        except OperationalError:
+            if self._is_active(session):
+                self._expire()
+
+    def _is_active(self, session: AsyncConnection[Any]) -> bool:
+        return session is self._session and self.valid_until > 0
+
+    def _expire(self) -> None:
+        self.valid_until = 0.0
+        self.changed.set()
+        for task in self._tasks:
+            task.cancel()
+
+    async def _until_lost(self, work: Coroutine[Any, Any, None]) -> None:
+        with self._using_session():
+            await work
 
     async def _connect(self) -> AsyncConnection[Any]:
         ttl_ms = int(1000 * self._ttl_s)

@@ -21,8 +21,8 @@ class Registry(Protocol):
 
     Attributes:
         nodes: The live nodes.
-        valid_until: The `time.monotonic()` until which this node may hold its claims.
-        changed: Set when nodes join or leave, or resources are released.
+        valid_until: The `time.monotonic()` until which this node may hold its claims; 0 if it has lost them.
+        changed: Set when nodes join or leave, resources are released, or the claims are lost.
     """
 
     nodes: frozenset[str]
