@@ -173,3 +173,18 @@ async def test_first_reconnect_after_a_quarantine_does_not_rest():
     await asyncio.sleep(31)
 
     assert provider.is_open("r")
+
+
+@in_virtual_time
+async def test_failures_on_earlier_holders_are_added_to_the_backoff_once():
+    provider = Provider(responding(500), "ab")
+    provider.add("r")
+    await until(lambda: len(set(provider.nodes_of("r"))) == 2)
+    backoff, tries = provider.handle("r")._retries.backoff, []
+
+    for count in range(len(provider.attempts["r"]), len(provider.attempts["r"]) + 2):
+        await until(lambda count=count: len(provider.attempts["r"]) == count, 100)
+        await asyncio.sleep(0.02)
+        tries.append(backoff.tries)
+
+    assert 1 < tries[0] == tries[1] - 1
