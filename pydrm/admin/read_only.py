@@ -97,7 +97,7 @@ def _has_trusted_texts(row: Mapping[str, Any]) -> bool:
         case {"state": "paused", "detail": str(reason)} | {"happened": "parked", "by": str(), "detail": str(reason)}:
             # In the history, and in what older nodes stored, only this prefix marks a webhook that paused itself.
             return not reason.startswith(DISABLED)
-        case {"happened": "dropped" | "formed" | "recovered"} | {"happened": _, "detail": ""}:
+        case {"happened": "dropped" | "lost" | "formed" | "recovered"} | {"happened": _, "detail": ""}:
             return True
         case {"happened": "assigned" | "moves" | "waits", "cause": "expired"}:
             return True  # the detail is the duration of the lease

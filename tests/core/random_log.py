@@ -378,7 +378,9 @@ class RandomLog:
     def _claims(self, node: Node) -> list[HandleRef]:
         assignments = [self.state.assignments[key] for key in self.state.held_by(node.name, node.incarnation)]
         last = self.random.choice([b"", b"", b"last"])
-        return [HandleRef(a.resource, a.slot, claim.token, last) for a in assignments for claim in a.holders()]
+        claims = [(a, claim.token) for a in assignments for claim in a.holders()]
+        reports_losses = protocol_active(self.state.settings, 7)
+        return [HandleRef(*a.key, token, last, lost=token % 3 * reports_losses) for a, token in claims]
 
     def _release(self) -> Command:
         node = self._node()

@@ -152,7 +152,7 @@ COMMANDS: list[Command] = [
     RemoveConfigured("digest", ("one",)),
     RemoveResources(("one", "two")),
     RemoveResources(("one",), HandleRef("feed", 0, 11)),
-    Release("a", 4, (HandleRef("one", 0, 11), HandleRef("two", 1, 12, b"last", True))),
+    Release("a", 4, (HandleRef("one", 0, 11), HandleRef("two", 1, 12, b"last", True, 173))),
     Report("a", 4, tuple(HandleReport("one", 0, 11, condition, "why") for condition in Condition)),
     ForceRelease("one", 0, 11, "it is stuck"),
     Place(),

@@ -38,6 +38,7 @@ class Happened(enum.Enum):
     SUSPENDED = "parked"
     REMOVED = "removed"
     DROPPED = "dropped"  # the event store was full and dropped its deliveries; since protocol 3
+    LOST = "lost"  # its holder released it with undelivered messages; since protocol 7
     FORMED = "formed"  # the whole cluster, whose rows have no resource; since protocol 4
     RECOVERED = "recovered"  # likewise
 
@@ -55,8 +56,8 @@ class HistoryRow(msgspec.Struct, frozen=True, gc=False, array_like=True):
         cause: The reason for the event.
         by: The node that joined, stopped, died or received the request; "" if there is none.
         node, token: The holder and its token; "" and 0 without one.
-        detail: The error, all errors that made a node give up, the reason for a pause or for a new connection, or
-            the duration of an expired lease.
+        detail: The error, all errors that made a node give up, the reason for a pause or for a new connection, the
+            duration of an expired lease, or the number of lost messages.
     """
 
     number: int
@@ -145,6 +146,7 @@ class History:
         *,
         lease: str,
         errors: Mapping[str, str],
+        losses: Mapping[int, int],
         explains_reopening: bool = False,
     ) -> None:
         """
@@ -154,10 +156,15 @@ class History:
             suspension_reason: Returns the reason for which a resource is suspended.
             lease: The duration of the lease that *by* failed to renew; "" if it ended for another reason.
             errors: The errors that made a node give up, by resource.
+            losses: How many messages the released handles have lost, by fencing token.
             explains_reopening: Whether to record why a connection was replaced without a failure. Since protocol 4.
         """
         recorded, self._recorded = self._recorded, {}
         for (resource, _), (old, new, cause) in recorded.items():
+            for one in old.holders() if losses and old is not None else ():
+                if one.token in losses and (new is None or new.holder_under(one.token) is None):
+                    row = (Happened.LOST, Cause.RELEASED, "", one.node, one.token, str(losses[one.token]))
+                    self.add(HistoryRow(self.next_number, at_ms, resource, *row))
             happened = _event_of(old, new, cause)
             if happened is None:
                 continue

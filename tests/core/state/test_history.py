@@ -5,17 +5,19 @@ from __future__ import annotations
 import random
 
 import pytest
+from msgspec.structs import replace
 
-from pydrm.core.commands.handles import HandleReport, Report
+from pydrm.core.commands.handles import HandleRef, HandleReport, Release, Report
 from pydrm.core.commands.nodes import Renew
 from pydrm.core.commands.request import RequestId
 from pydrm.core.commands.resources import PauseResources
+from pydrm.core.commands.settings import RaiseProtocol
 from pydrm.core.protocol_history import Since
 from pydrm.core.state import history
 from pydrm.core.state.changes import Cause
 from pydrm.core.state.history import Happened, HistoryRow
 from pydrm.core.state.records.assignments import Condition
-from tests.core.build import LEASE_TTL_MS, Cluster, add, cluster, numbered, remove, through_bytes
+from tests.core.build import LEASE_TTL_MS, VOTERS, Cluster, add, cluster, join, numbered, remove, through_bytes
 
 
 @pytest.fixture(autouse=True)
@@ -55,6 +57,26 @@ def test_each_lifecycle_step_adds_a_row():
         (Happened.REMOVED, Cause.REMOVED, "", ""),
     ]
     assert [row.detail for row in machine.state.history.of("r")] == ["", "", "refused", "maintenance", ""]
+
+
+@pytest.mark.parametrize("protocol", [6, 7])
+def test_release_records_its_lost_messages_once(protocol: int):
+    machine = cluster()
+    for voter in VOTERS:
+        machine.do(replace(join(voter.name), protocol=protocol))
+    machine.do(RaiseProtocol(protocol))
+    machine.apply(add("r"))
+    claim, since = machine.claim("r"), machine.state.history.next_number
+    machine.drain(claim.node)
+    release = Release(claim.node, claim.incarnation, (HandleRef("r", 0, claim.token, lost=173),))
+
+    machine.apply(release)
+    machine.apply(release)
+
+    rows = [row for row in machine.state.history.of("r") if row.number >= since]
+    lost = [Happened.LOST] * (protocol == 7)
+    assert [row.happened for row in rows] == [Happened.MOVES, *lost, Happened.ASSIGNED]
+    assert all((row.node, row.token, row.detail) == (claim.node, claim.token, "173") for row in rows[1:-1])
 
 
 def test_row_names_the_target_of_a_move():
