@@ -7,6 +7,8 @@ import contextlib
 import threading
 from collections import Counter
 
+from pydrm import Reconnect
+
 
 class App:
     """
@@ -14,6 +16,7 @@ class App:
 
     Attributes:
         handled: How often the callback has succeeded for each number.
+        seen: The numbers for which the callback has raised Reconnect, which is a way to handle a message.
         credentials: What the hooks put in the header X-Credentials.
         next_errors: The exception class that the next "hook" or "callback" raises.
         broken: "hook" or "callback", if that always raises.
@@ -24,15 +27,21 @@ class App:
     def __init__(self, trace, may_be_cancelled):
         self.trace = trace
         self.handled, self.credentials, self.next_errors = Counter(), 0, {}
-        self.is_assigned = False
+        self.seen, self.is_assigned = set(), False
         self.broken, self.errors_at, self._loop = None, [], asyncio.get_running_loop()
         self._may_be_cancelled = may_be_cancelled
         self._running = 0
 
     @contextlib.contextmanager
     def callback(self, message):
-        with self.call("callback", message.hold, number := message.data["n"]):
-            yield
+        number = message.data["n"]
+        try:
+            with self.call("callback", message.hold, number):
+                yield
+        except Reconnect:
+            if message.resource.kind in ("websocket", "http_stream"):
+                self.seen.add(number)
+            raise
         if number:
             self.handled[number] += 1
 
@@ -72,6 +81,7 @@ class App:
 def register(apps, drm):
     """Register the functions that the resources name. *apps* has the `App` of each resource by its id."""
     _register_both_forms(apps, lambda name: drm.on_message(name, on_error="retry"), App.callback)
+    _register_both_forms(apps, lambda name: drm.on_message(f"skip {name}"), App.callback)
     _register_both_forms(apps, drm.on_request, App.hook)
     log_in = _register_both_forms(apps, drm.on_connect, App.hook)
 

@@ -42,6 +42,7 @@ class Cluster(logging.Handler):
     """
     Attributes:
         records: The warnings and errors that were logged.
+        start_a: Starts node a of `start_pair` again.
     """
 
     def __init__(self, clock, ports):
@@ -70,7 +71,8 @@ class Cluster(logging.Handler):
         addresses = {name: f"127.0.0.1:{self._ports.reserve()}" for name in "ab"}
         settings |= {"peers": {"b": addresses["b"]}, "even_after": 3600}
         b = await self.start_node(register, "b", bind=addresses["b"], **settings)
-        a = await self.start_node(register, "a", bind=addresses["a"], role="worker", **settings)
+        self.start_a = partial(self.start_node, register, "a", bind=addresses["a"], role="worker", **settings)
+        a = await self.start_a()
         # After a first rebalancing, an uncordon postpones the next one.
         await b.balance()
         await b.cordon("b")

@@ -34,7 +34,7 @@ class Link:
         self.outbox = Outbox()
         self.delivered = self.server.received if kind == "webhook" else self.app.handled
         self._choose = self.trace.random.choice
-        self._may_repeat = False
+        self.has_replay, self._may_repeat = kind != "redis_pubsub", False
         self._actions = [self.drop, self.reject, self.fail_hook, self.fail_callback]
         self._actions += [self.move, self.pause, self.change, self.send]
         self._actions += [self.add_messages, self.reconnect, self.release] * 2
@@ -164,7 +164,7 @@ class Link:
         if row["state"] != "open" or row["origin"] or row["detail"]:
             return f"works, but shows {row['state']} {row['origin']} {row['detail']!r}"
         lost = [number for number in range(1, self.server.newest) if not self.delivered[number]]
-        return f"lost the messages {lost}" if lost and self.kind != "redis_pubsub" else None
+        return f"lost the messages {lost}" if lost and self.has_replay else None
 
     def _check_repeats(self):
         repeated = [number for number, count in self.delivered.items() if count > 1]

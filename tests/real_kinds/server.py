@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
 from collections import Counter
 
 from aiohttp import web
@@ -20,12 +19,13 @@ class Server:
         error_rate, error_status: The fraction of requests that fail, and their status. Redis rejects the password.
         errors_at: When each of those failed, on the event loop's clock.
         credentials: The header X-Credentials of the last accepted request.
+        read: The numbers that were sent to a resource. Without replay, only those that it has certainly read.
         received: How often a webhook has delivered each number.
     """
 
     def __init__(self, kind, trace):
         self.newest, self.next_status, self.credentials = 0, None, 0
-        self.received = Counter()
+        self.read, self.received = set(), Counter()
         self.error_rate, self.error_status, self.errors_at = 0.0, 500, []
         self._kind, self._trace = kind, trace
         self._transports = []
@@ -44,6 +44,9 @@ class Server:
         self.newest += 1
         self._has_news.set()
         self._has_news.clear()
+
+    def encoded(self, number):
+        return b'{"n": %d}' % number
 
     def _fails(self):
         if fails := self.error_rate and self._trace.random.random() < self.error_rate:
@@ -76,6 +79,7 @@ class Server:
                 self.received[int(body)] += 1
                 return web.Response()
             case "http_poll":
+                self.read.update(range(after + 1, self.newest + 1)[:1])
                 return web.json_response({"n": after + 1 if after < self.newest else None})
             case "http_stream":
                 return await self._serve_stream(request, transport, after)
@@ -85,13 +89,13 @@ class Server:
     async def _serve_stream(self, request, transport, after):
         response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
         await response.prepare(request)
-        await self._push(transport, after, lambda n: response.write(b'id: %d\ndata: {"n": %d}\n\n' % (n, n)))
+        await self._push(transport, after, lambda n: response.write(b"id: %d\ndata: %s\n\n" % (n, self.encoded(n))))
         return response
 
     async def _serve_websocket(self, request, transport, after):
         socket = web.WebSocketResponse()
         await socket.prepare(request)
-        pushing = asyncio.create_task(self._push(transport, after, lambda n: socket.send_str(json.dumps({"n": n}))))
+        pushing = asyncio.create_task(self._push(transport, after, lambda n: socket.send_str(self.encoded(n).decode())))
         async for _ in socket:
             pass
         pushing.cancel()
@@ -103,6 +107,7 @@ class Server:
             while not transport.is_closing():
                 for number in await self._messages_after(after):
                     await send(after := number)
+                    self.read.add(number)
 
     # --- Redis -------------------------------------------------------------------------------------------------------
 
@@ -126,6 +131,7 @@ class Server:
                 return _encode([*counts, b"last-generated-id", b"%d-0" % self.newest, b"first-entry", [b"1-0", []]])
             case [b"XREAD", *_, stream, after]:
                 numbers = await self._messages_after(int(after.split(b"-")[0]))
+                self.read.update(numbers)
                 entries = [[b"%d-0" % n, [b"n", b"%d" % n]] for n in numbers]
                 return _encode([[stream, entries]]) if entries else b"*-1\r\n"
         return b"+OK\r\n"
@@ -133,5 +139,5 @@ class Server:
     async def _publish(self, writer):
         """Keep publishing the newest message, because a channel has no replay."""
         while not writer.is_closing():
-            writer.write(_encode([b"message", b"c", b'{"n": %d}' % self.newest]))
+            writer.write(_encode([b"message", b"c", self.encoded(self.newest)]))
             await self._messages_after(self.newest)

@@ -281,6 +281,10 @@ class SimThirdParty:
         """Record that removal of *resource* was requested. If it is added again, it may start from the beginning."""
         self._restarts_position.add(resource)
 
+    def was_removed(self, resource: str) -> bool:
+        """Return whether the removal of *resource* was ever requested."""
+        return resource in self._restarts_position
+
     def host_gone(self, host: Host) -> None:
         """Close a dead process's open and pending connections, as its kernel would."""
         for connections in [self._called, *self._open.values()]:
