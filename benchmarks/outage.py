@@ -40,8 +40,8 @@ class Provider:
         worked_at: When each path last began to work again.
     """
 
-    def __init__(self, clock: VirtualTime) -> None:
-        self.clock, self.port = clock, free_port()
+    def __init__(self, clock: VirtualTime, latency_s: float = 0.02) -> None:
+        self.clock, self.port, self._latency_s = clock, free_port(), latency_s
         self.status: Callable[[], int] = lambda: 200
         self.responses: Counter[int] = Counter()
         self.down: set[str] = set()
@@ -64,7 +64,7 @@ class Provider:
     async def _respond(self, request: web.BaseRequest) -> web.StreamResponse:
         status = self.status()
         self.responses[status] += 1
-        await asyncio.sleep(0.02)
+        await asyncio.sleep(self._latency_s)
         if status != 200:
             self.down.add(request.path)
         elif request.path in self.down:
@@ -113,18 +113,24 @@ async def outage(drm: ResourceManager, provider: Provider, options: argparse.Nam
         print(f"working again: half after {statistics.median(delays):.1f} s, all after {max(delays):.1f} s")
 
 
-async def deliveries(drm: ResourceManager, provider: Provider, options: argparse.Namespace) -> None:
-    clock, chance = provider.clock, random.Random(options.seed)
-    tokens, filled_at = options.burst, clock.now()
+def token_bucket(clock: VirtualTime, burst: int, status: int = 429) -> Callable[[], int]:
+    """Return a `Provider.status` that allows `RATE` requests per second, as nginx's `limit_req` does with `nodelay`."""
+    tokens, filled_at = float(burst), clock.now()
 
     def limited() -> int:
         nonlocal tokens, filled_at
-        tokens, filled_at = min(tokens + RATE * (clock.now() - filled_at), options.burst), clock.now()
+        tokens, filled_at = min(tokens + RATE * (clock.now() - filled_at), burst), clock.now()
         if tokens < 1:
-            return 429
+            return status
         tokens -= 1
         return 200
 
+    return limited
+
+
+async def deliveries(drm: ResourceManager, provider: Provider, options: argparse.Namespace) -> None:
+    clock, chance = provider.clock, random.Random(options.seed)
+    limited = token_bucket(clock, options.burst)
     provider.status = limited if options.scenario == "limit" else lambda: 502 if chance.random() < 0.02 else 200
     url = f"http://127.0.0.1:{provider.port}/"
     await drm.add(Webhook("billing", url=url, topics="#", secret="whsec_" + "A" * 32, allow=["127.0.0.1/32"]))
@@ -140,8 +146,8 @@ async def deliveries(drm: ResourceManager, provider: Provider, options: argparse
 
 
 @contextlib.asynccontextmanager
-async def cluster(clock: VirtualTime, options: argparse.Namespace) -> AsyncIterator[ResourceManager]:
-    peers = {f"n{number}": f"127.0.0.1:{free_port()}" for number in range(options.nodes)}
+async def cluster(clock: VirtualTime, size: int, seed: int) -> AsyncIterator[ResourceManager]:
+    peers = {f"n{number}": f"127.0.0.1:{free_port()}" for number in range(size)}
     with tempfile.TemporaryDirectory() as directory:
         nodes = [
             ResourceManager(
@@ -150,7 +156,7 @@ async def cluster(clock: VirtualTime, options: argparse.Namespace) -> AsyncItera
                 bind=address,
                 peers=peers,
                 data_dir=f"{directory}/{name}",
-                host=VirtualHost(clock, f"{name}{options.seed}"),
+                host=VirtualHost(clock, f"{name}{seed}"),
             )
             for name, address in peers.items()
         ]
@@ -170,7 +176,7 @@ def free_port() -> int:
 async def measure(clock: VirtualTime, options: argparse.Namespace) -> None:
     provider = Provider(clock)
     await provider.start()
-    async with cluster(clock, options) as drm:
+    async with cluster(clock, options.nodes, options.seed) as drm:
         await (deliveries if options.scenario in ("errors", "limit") else outage)(drm, provider, options)
     provider.stop()
 

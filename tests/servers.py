@@ -113,7 +113,7 @@ def running(
 
 
 @contextlib.contextmanager
-def nginx(directory: Path, locations: str = "") -> Iterator[Server]:
+def nginx(directory: Path, locations: str = "", *, http: str = "") -> Iterator[Server]:
     """Serves *locations* and the files in *directory* / "www". It logs each request to *directory* / "access.log"."""
     binary = program("nginx", "nginx-light")
     (directory / "www").mkdir(exist_ok=True)
@@ -131,6 +131,7 @@ error_log {directory}/error.log;
 events {{}}
 http {{
 {temporary}
+    {http}
     log_format diary '$msec $status $request_uri "$http_if_none_match" "$http_if_modified_since"';
     access_log {directory}/access.log diary;
     server {{

@@ -61,8 +61,8 @@ def test_one_success_after_a_rate_limit_does_not_release_a_full_batch():
         await publish(drm, url, 60)
         await asyncio.sleep(1)
         statuses.clear()
-        await asyncio.sleep(2.5)
-        assert statuses == [200, 429, 429]
+        await asyncio.sleep(4)
+        assert statuses == [200, 429, 429, 429]
 
     run(scenario, respond)
 
