@@ -1,0 +1,155 @@
+"""
+An app that publishes from a new cluster's first moment, into an event store with small limits.
+
+Its configuration has some webhooks, and a source that lists the others. It tells the receiver which of them each
+acknowledged event was meant for, and `SimReceiver.problems` accounts for every one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from random import Random
+from typing import Any
+from unittest import mock
+
+from pydrm.agent.events import store_log
+from pydrm.core.decide import event_store
+from pydrm.core.state.records import events
+from pydrm.core.state.records.resource import Resource
+from pydrm.errors import Temporary
+from pydrm.manager.manager import ResourceManager
+from pydrm.testing.simulation.cluster import SimulatedCluster
+from pydrm.testing.simulation.host import SimHost
+from pydrm.testing.simulation.listing import SimListing, SimOrigin
+
+__all__ = ["Shop"]
+
+# The webhooks of each topic. None has both sorts: after a failed first fetch, its events would miss the listed ones.
+_TOPICS = {
+    "configured.all": ("configured1", "configured2", "configured3"),
+    "configured.1": ("configured1",),
+    "listed.all": ("listed1", "listed2"),
+    "listed.1": ("listed1",),
+}
+_WEBHOOKS = sorted({id for ids in _TOPICS.values() for id in ids})
+
+# Each run lowers one of the first three, because the lowest would hide the others.
+_STORE_LIMITS = (("EVENTS_MAX", 12), ("DELIVERIES_MAX", 16), ("PAYLOADS_BYTES_MAX", 1000))
+_OTHER_LIMITS = {"DEAD_MAX": 5, "BACKLOG_MAX": 4, "PUBLISHED_MAX": 20}
+
+_FORMING_S = 10.0
+
+
+class _Hooks(SimListing):
+    """The listed webhooks. The first fetches are slow, and may fail."""
+
+    failures = 0
+
+    async def ask(self, known: object) -> tuple[int, Sequence[Any]]:
+        await asyncio.sleep(self.late_s * self._random.random())
+        if self.failures:
+            self.failures -= 1
+            raise Temporary("the list is down")
+        return 0, [_webhook(id).to_dict() for id in _WEBHOOKS if id.startswith("listed")]
+
+
+class Shop:
+    """
+    Pass `settings` and `set_up` to a cluster, and run it inside `running`. The other methods are actions of a profile.
+    """
+
+    def __init__(self, seed: int) -> None:
+        self._seed, self._random = seed, Random(seed + 4)
+        self._hooks = _Hooks(lambda _: None, Random(seed + 5))
+        self._hooks.late_s, self._hooks.failures = 2.0, self._random.choice([0, 0, 2])
+        self._published = 0
+        self.settings = {
+            "resources": [_webhook(id) for id in _WEBHOOKS if id.startswith("configured")],
+            "sources": [Resource("hooks", kind="source.hooks", poll=5, allow_secrets=True)],
+        }
+
+    def set_up(self, manager: ResourceManager, host: SimHost) -> None:
+        assert host._third_party is not None
+        manager._sources.install("hooks", SimOrigin(self._hooks, host._third_party, host))
+
+    @contextmanager
+    def running(self, cluster: SimulatedCluster) -> Iterator[None]:
+        """
+        Lower the limits, and give the receiver the event store's warnings even if logging is disabled.
+
+        Publishing begins at once, but the block only when the protocol is active: a cluster that lacks a voter then
+        waits for no list.
+        """
+        self._cluster = cluster
+        warnings = cluster.receiver.warnings = []
+        with (
+            mock.patch.multiple(events, **dict([_STORE_LIMITS[self._seed % 3], *_OTHER_LIMITS.items()])),  # type: ignore[call-overload]
+            mock.patch.object(event_store, "STEPS_MAX", 4),
+            mock.patch.object(store_log.logger, "warning", lambda text, *values, **_: warnings.append(text % values)),
+        ):
+            while cluster.scheduler.now < _FORMING_S and all(state.first_lists is None for state in cluster._states()):
+                if cluster.nodes:
+                    self.order()
+                cluster.run(0.1)
+            yield
+
+    def order(self) -> None:
+        """Publish a few events."""
+        for _ in range(self._random.choice([1, 1, 1, 8])):
+            self._published += 1
+            self._publish(f"event-{self._published}", self._random.choice(sorted(_TOPICS)), self._any_node())
+
+    def receiver_goes_down(self) -> None:
+        """Make one webhook's receiver respond with 500 for a while."""
+        id, down = self._random.choice(_WEBHOOKS), self._cluster.receiver.down
+        down.add(id)
+        self._cluster.scheduler.call_later(15 * self._random.random(), lambda: down.discard(id))
+
+    def pause_webhook(self) -> None:
+        id, cluster = self._random.choice(_WEBHOOKS), self._cluster
+        self._random.choice([cluster.pause_resource, cluster.resume_resource])(id, via=self._any_node())
+
+    def discard(self) -> None:
+        """Discard the dead letters of one webhook."""
+        id = self._random.choice(_WEBHOOKS)
+
+        async def request(manager: ResourceManager) -> None:
+            ids = [row.event_id for row in await manager.webhooks.failed(id)]
+            self._cluster.receiver.discarded.update((id, event) for event in ids)
+            await manager.webhooks.discard(id, event_ids=ids, timeout=5)
+
+        self._cluster._send(self._any_node(), f"discard at {id}", request)
+
+    def stop_web_servers(self) -> None:
+        """Stop one node or all like a web server, which hands over at the signal but still serves requests."""
+        cluster = self._cluster
+        for name in self._random.choice([[self._any_node()], sorted(cluster.nodes)]):
+            node = cluster.nodes[name]
+            if (manager := node.manager) is not None and node.host.alive:
+                node.host.app.call_soon(self._serve_and_stop, node.host, manager, 3 * self._random.random())
+
+    def _serve_and_stop(self, host: SimHost, manager: ResourceManager, seconds: float) -> None:
+        self._cluster._record(f"SIGTERM {host.name}")
+        manager._on_stop_signal()
+        host.app.create_task(manager._hand_over())
+        host.app.call_later(seconds, lambda: host.app.create_task(manager.stop()))
+
+    def _publish(self, id: str, topic: str, via: str) -> None:
+        payload = b"x" * self._random.choice([10, 10, 50, 300])
+
+        async def request(manager: ResourceManager) -> None:
+            await manager.publish(topic, payload, event_id=id, timeout=5)
+            self._cluster.published.append(id)
+            self._cluster.receiver.promised([(webhook, True) for webhook in _TOPICS[topic]], id)
+
+        self._cluster._send(via, f"publish {id} to {topic}", request)
+
+    def _any_node(self) -> str:
+        return self._random.choice(sorted(self._cluster.nodes))
+
+
+def _webhook(id: str) -> Resource:
+    fields = {"topics": [topic for topic, ids in _TOPICS.items() if id in ids], "retry_schedule": [0.5, 3, 6]}
+    return Resource.from_dict(SimulatedCluster.webhook(id, once=id.endswith("2")).to_dict() | fields)
