@@ -21,6 +21,7 @@ import msgspec
 
 from pydrm.errors import DrmError
 from pydrm.system.tls_context import node_identity
+from pydrm.text.doc_pages import see
 
 _RECORD_BYTES_MAX = 16 * 1024
 _HANDSHAKE_ROUNDS = 3
@@ -191,9 +192,9 @@ def moment(seconds: float) -> str:
 # --- error messages ---------------------------------------------------------------------------------------------------
 
 _NO_TLS = "it does not speak TLS; set tls_cert, tls_key and tls_ca there"
-_EXPIRED = "has expired; renew it with `pydrm certs`, or rotate the CA if that has expired"
-_UNKNOWN_CA = "is not signed by the CA in tls_ca; make one with the cluster's CA, `pydrm certs`"
-_PURPOSE = "is not for TLS clients and servers; make one with `pydrm certs`"
+_EXPIRED = f"has expired; renew it, or rotate the CA if that has expired; {see('security')}"
+_UNKNOWN_CA = f"is not signed by the CA in tls_ca; make one with the cluster's CA; {see('security')}"
+_PURPOSE = f"is not for TLS clients and servers; {see('security')}"
 
 # Defects that this node finds in the peer's certificate, by X509_V_ERR_* code (OpenSSL's x509_vfy.h).
 _FAULTS = {
