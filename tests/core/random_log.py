@@ -409,6 +409,7 @@ class RandomLog:
         if not self._newest or self.random.random() < 0.5:
             return None
         fault = Fault(self.random.choice(list(Origin)), self.random.choice(["", "refused"]), self.random.random() < 0.3)
+        fault = replace(fault, in_hook=len(self.said) % 3 == 0, is_delayed=len(self.said) % 5 == 0)
         since_ms = self.random.choice([0, 1_000_000, 2_000_000 + 50 * len(self.said)])
         origin_since_ms, scope = self.random.choice([0, since_ms]), self.random.choice(list(Scope))
         return Streak(

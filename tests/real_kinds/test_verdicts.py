@@ -274,3 +274,53 @@ def test_close_code_after_a_login_is_no_evidence_against_the_third_party():
         assert [is_rejected for id, is_rejected in rejected if id == "quiet"][:3] == [False, True, True]
 
     run(scenario)
+
+
+@pytest.mark.parametrize(
+    ("error", "ends"),
+    [(Permanent, True), (Temporary, True), (Reconnect, True), (KeyError, True), ("HTTP 500", False), ("closed", False)],
+)
+def test_completed_login_ends_only_a_failure_that_the_hook_raised(error, ends):
+    is_broken = True
+
+    def register_login(drm):
+        @drm.on_connect
+        async def login(connect):
+            await connect.open()
+            if is_broken and callable(error):
+                raise error("revoked")
+
+    async def serve(request):
+        if is_broken and error == "HTTP 500":
+            return web.Response(status=500)
+        return await socket(lasts_s=1 if is_broken and error == "closed" else FOREVER, code=4001)[1](request)
+
+    async def scenario(cluster):
+        nonlocal is_broken
+        a, b = await cluster.start_pair(register_login)
+        await b.add(Resource("r", kind="websocket", url=f"ws://{await cluster.serve_http(serve)}/", on_connect="login"))
+        await asyncio.sleep(100)
+        assert b.resource("r")["origin"] is not None
+
+        # Another holder has only the cluster's record of the failure.
+        await b.uncordon("b")
+        is_broken = False
+        await a.stop()
+        await b.reconnect("r")
+        await asyncio.sleep(1.5)
+
+        assert (b.resource("r")["state"], b.resource("r")["origin"] is None) == ("open", ends)
+
+    run(scenario)
+
+
+def test_detail_names_the_exception_while_a_callback_drops_messages():
+    async def scenario(cluster):
+        _, b = await start(cluster, {"r": socket("bad", "bad", "bad", "slow")})
+        await asyncio.sleep(5)
+        assert b.resource("r")["detail"] == "messages are not being handled: a callback raised KeyError"
+
+        await asyncio.sleep(120)
+        assert (b.resource("r")["origin"], b.resource("r")["detail"]) == (None, "")
+
+    run(scenario)

@@ -110,3 +110,11 @@ def test_evidence_does_not_cover_what_fails_after_the_server_has_accepted_a_conn
     record = fail(fail(WorkRecord(), first, THEIRS, 1, 2, 3), second, TIMEOUT, 4, 5, 6)
 
     assert record.verdict.fault.origin is Origin.UNKNOWN
+
+
+def test_login_does_not_end_sessions_that_the_server_rejected_too():
+    record = fail(WorkRecord(), Scope.SESSION, THEIRS, 1, 2)
+
+    fail(record, Scope.SESSION, Fault(Origin.APP, in_hook=True), 3)
+
+    assert record.hook_scopes == []

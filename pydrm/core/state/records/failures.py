@@ -37,11 +37,16 @@ class Fault(msgspec.Struct, frozen=True, gc=False, array_like=True):
         cause: A short description, such as "the connection failed", or "". It never contains the text of the
             application's exceptions, and does not vary between attempts that fail in the same way.
         while_open: Whether the resource has been failing although it was open, so that opening it proves nothing.
+        in_hook: Whether a hook raised it before the resource was open, so that a login ends it. Since protocol 7.
+        is_delayed: Whether the server or the application asked for a delay, which `reconnect` doesn't shorten. Since
+            protocol 7.
     """
 
     origin: Origin = Origin.UNKNOWN
     cause: str = ""
     while_open: bool = False
+    in_hook: bool = False
+    is_delayed: bool = False
 
 
 class Failing(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -62,8 +67,10 @@ class Failing(msgspec.Struct, frozen=True, gc=False, array_like=True):
     scope: Scope = Scope.ATTEMPT
 
     def parts(self) -> tuple[object, ...]:
-        parts = (self.resource, self.since_ms, self.fault.origin.value, self.fault.cause, self.fault.while_open)
-        return (*parts, self.origin_since_ms, self.scope.value) if self.origin_since_ms else parts
+        fault = self.fault
+        scope = (self.origin_since_ms, self.scope.value) if self.origin_since_ms else ()
+        circumstances = (fault.in_hook, fault.is_delayed) if fault.in_hook or fault.is_delayed else ()
+        return (self.resource, self.since_ms, fault.origin.value, fault.cause, fault.while_open, *scope, *circumstances)
 
 
 class LostLeases(msgspec.Struct, frozen=True, gc=False, array_like=True):

@@ -152,3 +152,21 @@ def test_self_paused_resource_is_failing_only_in_its_row_until_it_is_resumed(pro
     assert set(longest_failures_s(built.state, 5000.0).values()) == {0}
     built.apply(ResumeResources(("r",)))
     assert resource_row(built.state, "r")["origin"] is None
+
+
+@pytest.mark.parametrize("protocol", [6, 7])
+@pytest.mark.parametrize("pauses_itself", [False, True])
+def test_circumstances_of_a_fault_are_stored_since_protocol_7(protocol, pauses_itself):
+    built, plain = cluster("a", protocol=protocol), Fault(Origin.APP, "locked")
+    fault = Fault(Origin.APP, "locked", in_hook=True, is_delayed=True)
+    streak = Streak(1000, fault, origin_since_ms=1000)
+
+    if pauses_itself:
+        built.apply(PauseResources(("r",), "gone", disabled=True, streak=streak))
+    else:
+        report(built, streak)
+
+    restored = through_bytes(built.state)
+    assert restored.failing["r"].fault == (fault if protocol == 7 else plain)
+    assert len(restored.failing["r"].parts()) == (9 if protocol == 7 else 7)
+    assert restored.digest == built.state.digest
