@@ -50,13 +50,32 @@ def test_requested_delay_is_honoured_and_not_counted(policy, attempt):
     assert decision.stays and not decision.counts
 
 
-def test_poll_backs_off_after_a_rate_limit_but_only_keeps_its_interval_after_a_rejection():
-    def waits(attempt):
-        return [decide(attempt, POLL, interval_s=60, failures=n).wait_s(lambda: 1) for n in (0, 1, 2, 99)]
+@pytest.mark.parametrize(
+    ("attempt", "interval_s", "waits"),
+    [
+        *[(response(status), 600, [10, 20, 40, 80, 160, 320, 600, 600]) for status in (408, 425, 500, 502)],
+        *[(response(status, 0), 600, [60, 120, 240, 480, 600, 600]) for status in (429, 503)],
+        (response(503, 2), 86_400, [60, 120, 240, 480, 960, 1920, 3600, 3600]),
+        (response(429, 900), 600, [900, 900]),
+        (response(429, 0), 10, [10, 20, 40, 60, 60]),
+        (response(503, 0), 10, [10, 10]),
+        (response(500), 2, [2, 2, 4, 8, 10]),
+        (response(404), 86_400, [86_400, 86_400]),
+        (FailedAttempt("no connection"), 600, [0, 0]),
+        (FailedAttempt("the proxy has no connection", 502), 600, [0, 0]),
+        (FailedAttempt.in_callback(Temporary(delay=3)), 600, [3, 3]),
+    ],
+)
+def test_least_waits_of_a_poll(attempt, interval_s, waits):
+    found = []
+    for _ in waits:
+        found.append(decide(attempt, POLL, interval_s=interval_s, failing_s=sum(found)).min_s)
 
-    assert waits(response(429, retry_after_s=0)) == [60, 120, 240, 3600]
-    assert waits(response(404)) == waits(response(503, retry_after_s=0)) == [60] * 4
-    assert waits(response(500)) == [1] * 4
+    assert found == waits
+
+
+def test_source_keeps_its_interval_after_a_rate_limit():
+    assert decide(response(503, 2), SOURCE, interval_s=600).min_s == 600
 
 
 @pytest.mark.parametrize("policy", [POLL, SOURCE])
@@ -110,8 +129,6 @@ def test_invalid_origin_is_rejected():
 
 
 def test_backoff_of_a_poll_doubles_its_interval_and_not_its_phase_shift():
-    limited = FailedAttempt("HTTP status 429", status=429, reached=True, retry_after_s=0.0)
+    waits = [decide(response(429, 0), POLL, interval_s=10, due_in_s=11, failing_s=s).min_s for s in (0, 10, 30)]
 
-    waits = [decide(limited, POLL, interval_s=60, due_in_s=64, failures=count).min_s for count in range(3)]
-
-    assert waits == [64, 120, 240]
+    assert waits == [11, 20, 40]
