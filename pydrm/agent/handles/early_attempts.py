@@ -66,6 +66,10 @@ class EarlyAttempts(msgspec.Struct, gc=False):
         self._not_before = max(self._not_before, self._clock.now() + seconds)
         self._schedule()
 
+    def permit(self) -> None:
+        """Undo `postpone`."""
+        self._not_before = -inf
+
     async def wait(self, waiting: Coroutine[Any, Any, object]) -> bool:
         """Await *waiting*. Cancel it and return True if a request ends the wait."""
         timeout, self.is_early = asyncio.timeout(None), False

@@ -117,3 +117,19 @@ def test_delay_is_bounded_for_any_input(value: str, date: str):
     seconds = retry_after_s(value, date=date, wall=WALL)
 
     assert seconds is None or 0 < seconds <= RETRY_AFTER_S_MAX
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "seconds"),
+    [
+        ("X-RateLimit-Reset", "30000", 300),
+        ("X-Rate-Limit-Reset", "30000", 300),
+        ("X-RateLimit-Reset", "30", 30),
+        ("X-RateLimit-Reset", "30000s", 30000),
+        ("X-RateLimit-Reset", f"{WALL + 30000:.0f}", 30000),
+        ("RateLimit-Reset", "30000", 30000),
+        ("Retry-After", "30000", 30000),
+    ],
+)
+def test_only_a_duration_that_may_be_in_milliseconds_is_doubted(name: str, value: str, seconds: float) -> None:
+    assert requested_delay_s(429, lambda one: value if one == name else "", wall=WALL, doubtful_max_s=300) == seconds
