@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 from aiohttp import web
 
-from pydrm import Resource, Webhook
+from pydrm import HttpPoll, Resource, Webhook
 from pydrm.handlers.http.client import HttpClient
 from pydrm.handlers.http.starts import STARTS_MAX, Starts
 from tests.handlers.test_partial_failures import run
@@ -60,6 +60,26 @@ def test_fan_out_starts_a_few_requests_at_a_time_although_all_hang(starts, has_b
         assert max(starts.values()) <= 2 * STARTS_MAX
 
     run(scenario, hang)
+
+
+@pytest.mark.parametrize("interval", [4, 600])
+def test_polls_that_fall_due_together_start_a_few_at_a_time(starts, interval):
+    """Only the longer interval has claims."""
+
+    async def respond(request):
+        return web.json_response({})
+
+    async def scenario(drm, url):
+        polls = [HttpPoll(f"p{n}", url=f"{url}{n}", interval=interval) for n in range(MANY)]
+        await drm.add(polls)
+        await asyncio.sleep(5)
+        starts.clear()
+        await asyncio.gather(*map(drm.refresh, polls))
+
+        assert starts.total() >= MANY
+        assert max(starts.values()) <= 2 * STARTS_MAX
+
+    run(scenario, respond)
 
 
 def test_cooldown_stops_the_deliveries_that_wait_for_their_turn(monkeypatch):
