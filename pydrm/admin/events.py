@@ -6,7 +6,8 @@ import attrs
 from aiohttp import web
 
 from pydrm.admin.answers import MANAGER, answer
-from pydrm.admin.bodies import Discard, EventToPublish, Replay, body, timeout_of
+from pydrm.admin.bodies import Discard, EventToPublish, EventToTest, Replay, body, timeout_of
+from pydrm.kinds.webhook import fields_of
 
 __all__ = ["ROUTES"]
 
@@ -27,6 +28,16 @@ async def _publish(request: web.Request) -> web.Response:
         timeout=timeout,
     )
     return answer(attrs.asdict(published))
+
+
+@ROUTES.post("/v1/webhooks/test")
+async def _test(request: web.Request) -> web.Response:
+    timeout = timeout_of(request)
+    event = await body(request, EventToTest, '{"resource": "...", "topic": "...", "payload": ...}')
+    attempt = await request.app[MANAGER].webhooks.test(
+        event.resource, event.topic, event.content, content_type=event.content_type, timeout=timeout
+    )
+    return answer(fields_of(attempt) | {"definition": attempt.resource.to_dict()})
 
 
 @ROUTES.get("/v1/webhooks/failed")

@@ -75,6 +75,10 @@ class ManagerSettings(Protocol):
 
 
 class ManagerWebhooks(Protocol):
+    async def test(
+        self, resource: str, topic: str, payload: object, *, content_type: str | None = None, timeout: float = 10
+    ) -> Any: ...
+
     async def failed(self, resource: str | None = None, *, waiting: bool = False) -> Sequence[Any]: ...
 
     async def discard(

@@ -37,6 +37,7 @@ def test_receiver_can_tell_an_order_from_a_refund(monkeypatch):
         page = {"drm": drm}
         await run_block("BILLING_SECRET", page, receiver)
         await run_block('"ping"', page, receiver)
+        await run_block('to="billing"', page, receiver)
         await delivered(drm)
 
         types = sorted(verified(one)["type"] for one in receiver.received)

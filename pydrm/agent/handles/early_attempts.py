@@ -70,6 +70,11 @@ class EarlyAttempts(msgspec.Struct, gc=False):
         """Undo `postpone`."""
         self._not_before = -inf
 
+    @property
+    def postponed_s(self) -> float:
+        """How much is left of the delays passed to `postpone`."""
+        return max(self._not_before - self._clock.now(), 0.0)
+
     async def wait(self, waiting: Coroutine[Any, Any, object]) -> bool:
         """Await *waiting*. Cancel it and return True if a request ends the wait."""
         timeout, self.is_early = asyncio.timeout(None), False

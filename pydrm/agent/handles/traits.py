@@ -22,6 +22,7 @@ class Traits:
         has_position: Whether `Hold.resume_from` applies to it.
         is_source: Whether it fetches a list. It backs off within its run, and the end of an outage ends that wait.
         is_poll: Whether `refresh` makes its next request due.
+        is_webhook: Whether it can send a test event.
         always_sends: Whether each of its connections accepts `drm.send`, so a send waits for the next one.
     """
 
@@ -30,6 +31,7 @@ class Traits:
     has_position: bool = True
     is_source: bool = False
     is_poll: bool = False
+    is_webhook: bool = False
     always_sends: bool = False
 
 
@@ -37,7 +39,7 @@ _CONNECTION = Traits()
 _SOURCE = Traits(has_connection=False, has_position=False, is_source=True)
 _BY_NAME = {
     "http_poll": Traits(has_connection=False, has_schedule=True, is_poll=True),
-    "webhook": Traits(has_connection=False, has_schedule=True, has_position=False),
+    "webhook": Traits(has_connection=False, has_schedule=True, has_position=False, is_webhook=True),
     "websocket": Traits(always_sends=True),
 }
 

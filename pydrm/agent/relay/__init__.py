@@ -1,1 +1,1 @@
-"""Forwards `send`, `reconnect` and `refresh` to the node that holds the resource."""
+"""Forwards `send`, `reconnect`, `refresh` and `webhooks.test` to the node that holds the resource."""
