@@ -7,7 +7,8 @@ A mutant makes one condition that has changed since COMMIT, or one operand of it
 survives if the tests still pass. Add a test wherever a survivor could lose data or break a guarantee.
 
 A scratch copy of the source gets a switch for each mutant, and is imported once. A first run of the tests records where
-each mutant would change a result. Each mutant then gets only those tests, the nearest first, in a fork.
+each mutant would change a result. Each mutant then gets only those tests, the nearest first, in a fork, until the
+budget is used up.
 
 A mutant may disable the address guard, so run this on a machine or in a namespace whose only network is loopback.
 """
@@ -42,6 +43,7 @@ ROOT = Path(__file__).resolve().parents[1]
 SOURCES = ("pydrm/core", "pydrm/handlers/webhook", "pydrm/engine", "pydrm/agent/handles")
 TESTS = ("tests/core", "tests/handlers/webhook", "tests/engine", "tests/agent")
 FIRST_RUN_TIMEOUT_S = 120
+WAITING_COST = 0.05  # in the budget, relative to computing
 MEMORY_BYTES_MAX = 3 << 30  # a mutant may allocate in an endless loop
 
 SWITCH = """
@@ -75,7 +77,7 @@ def main() -> int:
     )
     parser.add_argument("--tests", nargs="+", default=TESTS, metavar="PATH")
     parser.add_argument("--slow", action="store_true", help="also use the tests that are marked slow")
-    parser.add_argument("--budget", type=float, default=5.0, metavar="SECONDS", help="of tests for each mutant")
+    parser.add_argument("--budget", type=float, default=2.0, metavar="SECONDS", help="of CPU time for each mutant")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     changed = {path: lines for one in options.only for path, lines in changed_lines(options.commit, one).items()}
@@ -188,6 +190,7 @@ class Runner:
         self._switch = importlib.import_module("mutation_switch")
         self._reaching: dict[int, list[pytest.Item]] = defaultdict(list)
         self._took_s: dict[pytest.Item, float] = {}
+        self._cost_s: dict[pytest.Item, float] = {}
         self._killers: dict[tuple[str, str], set[pytest.Item]] = defaultdict(set)  # by file and function
 
     @pytest.hookimpl(tryfirst=True)
@@ -202,7 +205,7 @@ class Runner:
                 verdict = self._verdict(number, mutant)
                 verdicts[verdict] += 1
                 print(f"{number + 1}/{len(self._mutants)} {verdict}: {mutant}", flush=True)
-                if verdict in ("survived", "not reached"):
+                if verdict not in ("killed", "timed out"):
                     survivors.append(f"{verdict}: {mutant}")
         finally:  # an interrupted run prints its partial results
             print("", *survivors, f"{verdicts.total()} of {len(self._mutants)} mutants: {dict(verdicts)}", sep="\n")
@@ -216,9 +219,10 @@ class Runner:
             files[test.path].append(test)
         for number, (path, some) in enumerate(files.items(), start=1):
             results, _ = in_fork(partial(self._observe, some))
-            for test, (passed, took_s, reached) in zip(some, results, strict=False):
+            for test, (passed, took_s, cpu_s, reached) in zip(some, results, strict=False):
                 if passed:
                     self._took_s[test] = took_s
+                    self._cost_s[test] = max(cpu_s, took_s * WAITING_COST)
                     for mutant in reached:
                         self._reaching[mutant].append(test)
             usable = sum(test in self._took_s for test in some)
@@ -227,8 +231,9 @@ class Runner:
     def _observe(self, tests: Sequence[pytest.Item]) -> Iterator[object]:
         for test in tests:
             self._switch.reached.clear()
-            started_s = time.monotonic()
-            yield passes(test, FIRST_RUN_TIMEOUT_S), time.monotonic() - started_s, list(self._switch.reached)
+            started_s, cpu_s = time.monotonic(), time.process_time()
+            passed = passes(test, FIRST_RUN_TIMEOUT_S)
+            yield passed, time.monotonic() - started_s, time.process_time() - cpu_s, list(self._switch.reached)
 
     def _verdict(self, number: int, mutant: Mutant) -> str:
         tests = self._choose(number, mutant)
@@ -236,7 +241,7 @@ class Runner:
             return "not reached"
         results, status = in_fork(partial(self._try, number, tests))
         if results == [True] * len(tests):
-            return "survived"
+            return "survived" if len(tests) == len(self._reaching[number]) else "survived the budget"
         self._killers[mutant.path, mutant.function].add(tests[sum(results)])
         return "timed out" if status == -signal.SIGALRM else "killed"
 
@@ -245,14 +250,14 @@ class Runner:
         killers, stem = self._killers[mutant.path, mutant.function], Path(mutant.path).stem
         earlier: Counter[Path] = Counter()
         ranks = {}
-        for test in sorted(self._reaching[number], key=self._took_s.__getitem__):
+        for test in sorted(self._reaching[number], key=self._cost_s.__getitem__):
             earlier[test.path] += 1
-            ranks[test] = (test not in killers, stem not in test.path.stem, earlier[test.path] * self._took_s[test])
+            ranks[test] = (test not in killers, stem not in test.path.stem, earlier[test.path] * self._cost_s[test])
         chosen, total_s = [], 0.0
         for test in sorted(ranks, key=ranks.__getitem__):
             if total_s < self._budget_s:
                 chosen.append(test)
-                total_s += self._took_s[test]
+                total_s += self._cost_s[test]
         return chosen
 
     def _try(self, number: int, tests: Sequence[pytest.Item]) -> Iterator[bool]:
