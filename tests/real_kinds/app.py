@@ -93,6 +93,16 @@ def register(apps, drm):
         with app.call("cleanup", connect.hold):
             await asyncio.sleep(app.trace.latency_s())
 
+    @drm.on_connect("intercept")
+    async def intercept(connect):
+        await log_in(connect)
+
+        @connect.intercept
+        def consume(data):
+            if is_consumed := data["n"] % 5 == 0:
+                apps[connect.resource.id].handled[data["n"]] += 1
+            return is_consumed
+
     @drm.on_message("next")
     async def next_page(response):
         return {"params": {"after": response.data["n"]}} if response.data["n"] else {"later": True}
