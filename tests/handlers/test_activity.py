@@ -83,12 +83,12 @@ def test_each_message_is_counted_once_whatever_its_callbacks_do() -> None:
 
     # Messages, callback errors and backlog.
     expected = {
-        "plain": (2, 0, None),
-        "failing": (2, 2, None),
-        "retried": (2, 1, None),
+        "plain": (2, 0, 0),
+        "failing": (2, 2, 0),
+        "retried": (2, 1, 0),
         "polled": (1, 0, None),
         "polled twice": (1, 0, None),
-        "events": (2, 2, None),
+        "events": (2, 2, 0),
         "source": (1, 0, None),
         "hook": (1, 0, 0),
         "paused hook": (None, None, 1),
@@ -126,7 +126,9 @@ def test_each_message_is_counted_once_whatever_its_callbacks_do() -> None:
 @pytest.mark.parametrize("kind", ["redis_stream", "redis_pubsub"])
 def test_each_redis_message_is_counted_once_whatever_its_callbacks_do(kind: str, tmp_path: Path) -> None:
     drm = node_with_callbacks()
-    expected = {"plain": (3, 0, None), "works": (3, 0, None), "fails": (3, 3, None), "flaky": (3, 1, None)}
+    backlog = 0 if kind == "redis_pubsub" else None  # a stream's messages wait in Redis
+    errors = {"plain": 0, "works": 0, "fails": 3, "flaky": 1}
+    expected = {id: (3, count, backlog) for id, count in errors.items()}
 
     async def run(url: str, writer: Redis) -> None:
         admin = AdminServer(drm, "127.0.0.1:0")
