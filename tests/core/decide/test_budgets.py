@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from pydrm.core.commands.budgets import EndHour, HoldBack, Return, ReturnPermits, SetBudget, Take, TakePermits
 from pydrm.core.commands.nodes import Cordon
+from pydrm.core.commands.resources import SetCheckpoint
 from pydrm.core.decide.budgets import COOLDOWN_MS_MAX, may_wait_to_connect
 from pydrm.core.decide.placement import placement
 from pydrm.core.invariants import check
@@ -324,6 +325,27 @@ def test_changed_or_removed_definition_ends_its_own_cooldown(protocol, commands,
 
     assert set(c.state.budgets) - others == (set() if ends and protocol == 7 else {"ann@api.example.com"})
     assert others <= set(c.state.budgets)
+
+
+def test_end_of_an_own_cooldown_keeps_the_limits_of_that_name() -> None:
+    c = timed_cluster(1)
+    c.apply(add("ann"))
+    c.limit("ann@api.example.com", connections=1)
+    c.start_cooldown("ann@api.example.com", 3_600_000)
+
+    c.apply(add("ann", url="paid"))
+
+    assert (c.budget("ann@api.example.com").connections, c.budget("ann@api.example.com").cooldowns) == (1, ())
+
+
+def test_new_checkpoint_does_not_end_a_cooldown() -> None:
+    c = timed_cluster(1)
+    c.apply(add("ann"))
+    c.start_cooldown("ann@api.example.com", 3_600_000)
+
+    assert isinstance(c.do(SetCheckpoint("ann", b"\x01")), Done)
+
+    assert c.budget("ann@api.example.com").cooldowns
 
 
 def test_drain_cost_is_independent_of_the_number_of_cooldowns() -> None:

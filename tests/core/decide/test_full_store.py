@@ -17,7 +17,7 @@ from pydrm.core.state.history import Happened
 from pydrm.core.state.records import events
 from pydrm.core.state.responses import Done, Reason, Rejected
 from pydrm.manager.views.event_store import event_store_of
-from tests.core.build import Cluster, calls, numbered, through_bytes
+from tests.core.build import Cluster, add, calls, numbered, rejected, through_bytes
 from tests.core.decide.test_event_store import claim, publish, settle, subscribe
 from tests.core.timed_cluster import timed_cluster
 
@@ -353,6 +353,26 @@ def test_event_names_its_receiver_only_since_protocol_6():
     assert (backlog(before, "r").count("test"), backlog(built, "r").count("test")) == (0, 2)
 
 
+@pytest.mark.parametrize("to", ["unknown", "websocket", "removed"])
+def test_event_for_a_receiver_that_cannot_deliver_it_is_rejected(to):
+    built = with_backlogs(6, removed=0)
+    built.apply(add("websocket"))
+    built.apply(RemoveResources(("removed",)))
+
+    assert rejected(built.apply(PublishTo("test", "any", b"", "text/plain", to=to))) is Reason.NOT_FOUND
+
+
+@pytest.mark.parametrize(
+    "first", [PublishTo("id", "r", b"", "text/plain", known=True, to="r"), Publish("id", "r", b"", "text/plain")]
+)
+def test_id_of_a_directed_or_unnamed_event_does_not_suppress_a_later_one(first):
+    built = with_backlogs(6, r=0)
+    built.do(first)
+
+    assert publish(built, "id", "r") == Done(created=1)
+    assert backlog(built, "r") == ["id", "id"]
+
+
 # --- since protocol 7
 
 
@@ -496,3 +516,69 @@ def test_publisher_that_watches_the_fill_level_loses_nothing(monkeypatch, limit,
     store = built.state.event_store
     assert store.dropped("working") == 0
     assert store.backlog("working") >= 12
+
+
+@pytest.mark.parametrize(("limit", "value"), LIMITS)
+def test_stalled_backlog_does_not_exceed_its_share_with_the_new_event(monkeypatch, limit, value):
+    """It has exactly its share, so it makes room itself."""
+    monkeypatch.setattr(events, limit, value)
+    built = with_backlogs(7, other=5, paused=6)
+    kill(built, "other")
+    stall(built, "paused", "paused")
+
+    publish(built, "next", "paused")
+
+    assert [built.state.event_store.dropped(name) for name in ("other", "paused")] == [0, 1]
+
+
+def test_stalled_backlog_shares_the_store_with_a_new_receiver(monkeypatch):
+    monkeypatch.setattr(events, "EVENTS_MAX", 12)
+    built = with_backlogs(7, other=5, paused=6, new=0)
+    kill(built, "other")
+    stall(built, "paused", "paused")
+
+    publish(built, "next", "new")
+
+    assert [built.state.event_store.dropped(name) for name in ("other", "paused")] == [0, 1]
+
+
+@pytest.mark.parametrize("how", ["paused", "failing"])
+def test_receiver_that_works_again_no_longer_loses_its_events_first(monkeypatch, how):
+    monkeypatch.setattr(events, "EVENTS_MAX", 12)
+    built = with_backlogs(7, other=0, back=11)
+    kill(built, "other")
+    stall(built, "back", how)
+    built.do(ResumeResources(("back",)))
+    built.settle()
+    fail_for(built, "back", 0)
+
+    publish(built, "next", "back")
+
+    assert len(backlog(built, "back")) == 12
+
+
+def test_new_receiver_does_not_inherit_the_stall_of_a_removed_one():
+    built = with_backlogs(7, r=1)
+    built.do(PauseResources(("r",), "gone", disabled=True))
+    built.settle()
+    store = built.state.event_store
+    assert "r" in store.stalled and "r" in store.defunct
+
+    built.do(RemoveResources(("r",)))
+    built.settle()
+
+    assert (store.stalled, store.defunct) == ({}, {})
+
+
+def test_drops_are_reported_again_at_ten_times_the_count_or_after_an_hour(monkeypatch):
+    monkeypatch.setattr(events, "EVENTS_MAX", 1)
+    built, reported = with_backlogs(7, r=1), []
+
+    for count in range(1, 14):
+        built.wall_ms += 3_600_000 if count == 12 else 1000
+        built.tell_time()
+        changes = built.apply(Publish(f"e{count}", "r", b"{}", "")).changes
+        counted = [one for one in changes if isinstance(one, OverflowCounted) and one.reported]
+        reported += [(one.overflow.dropped, one.only_dead) for one in counted]
+
+    assert reported == [(1, False), (10, False), (12, False)]

@@ -319,6 +319,24 @@ def test_second_lost_lease_within_an_hour_quarantines_the_resource() -> None:
     assert through_bytes(c.state).digest == c.digest
 
 
+def test_blame_for_a_deleted_resource_is_rejected() -> None:
+    c = timed_cluster(resources=1)
+    late = blame(c, 0)
+    c.apply(RemoveResources(("r0000",)))
+    c.settle()
+
+    assert rejected(c.apply(late)) is Reason.STALE
+
+
+def test_late_blame_does_not_prolong_the_quarantine() -> None:
+    c = timed_cluster(resources=1)
+    first, second, third = (blame(c, minute) for minute in range(3))
+    c.do(first)
+    c.do(second)
+
+    assert rejected(c.apply(third)) is Reason.STALE
+
+
 def test_quarantine_doubles_up_to_a_day_and_is_forgotten_after_a_quiet_hour() -> None:
     c, minute, minutes = blamed_twice(), 1, []
 
