@@ -41,7 +41,7 @@ def test_cell(site, form, event, tmp_path):
 
 def test_exceptions_are_those_of_the_manual():
     page = (Path(__file__).parents[2] / "docs" / "failures.md").read_text()
-    table = page.partition("\n## Special cases\n")[2].partition("\n## ")[0]
+    table = page.partition("\n### Special cases\n")[2].partition("\n#")[0]
     _header, *documented = re.findall(r"^\| (.+?) \|", table, re.MULTILINE)
 
     used = {name for cell in CELLS for result, name in [expected(*cell)] if result != cell[2].rule}
