@@ -64,7 +64,7 @@ def test_fan_out_starts_a_few_requests_at_a_time_although_all_hang(starts, has_b
 
 @pytest.mark.parametrize("interval", [4, 600])
 def test_polls_that_fall_due_together_start_a_few_at_a_time(starts, interval):
-    """Only the longer interval has claims."""
+    """The longer interval has claims, whose commit spreads the polls."""
 
     async def respond(request):
         return web.json_response({})
