@@ -7,6 +7,8 @@ import asyncio
 import pytest
 
 from pydrm.agent.events.deliveries import DeliveryAccess
+from pydrm.core.state.records.events import DeliveryState
+from pydrm.handlers.http.starts import Starts
 from tests.handlers.webhook.test_moves import row, started
 
 
@@ -59,8 +61,8 @@ def test_success_shares_an_entry_with_the_next_claim():
         assert cluster.verify() == []
 
 
-def test_ordered_webhook_sends_only_after_the_previous_success_is_committed(monkeypatch):
-    """Otherwise a crash would repeat the previous event after this one."""
+@pytest.fixture
+def late_results(monkeypatch):
     settle = DeliveryAccess.settle
 
     async def settle_late(*args, **kwargs):
@@ -68,6 +70,11 @@ def test_ordered_webhook_sends_only_after_the_previous_success_is_committed(monk
         await settle(*args, **kwargs)
 
     monkeypatch.setattr(DeliveryAccess, "settle", settle_late)
+
+
+@pytest.mark.usefixtures("late_results")
+def test_ordered_webhook_sends_only_after_the_previous_success_is_committed():
+    """Otherwise a crash would repeat the previous event after this one."""
     cluster, _ = started(ordered=True, answer_after_s=0.1)
     with cluster:
         sent, unfinished = cluster.receiver.sent, []
@@ -82,3 +89,47 @@ def test_ordered_webhook_sends_only_after_the_previous_success_is_committed(monk
         cluster.run(4.0)
 
         assert unfinished[1:] == [("e1", 3), ("e2", 2), ("e3", 1)]
+
+
+@pytest.mark.usefixtures("late_results")
+def test_at_most_once_claims_only_after_the_previous_success_is_committed():
+    """A crash turns every claimed delivery into a dead letter."""
+    cluster, attempts = started(once=True, ordered=True, answer_after_s=0.1)
+    with cluster:
+        for number in range(3):
+            cluster.publish(f"e{number}", via="a")
+        claimed = []
+        for _ in range(30):
+            cluster.run(0.1)
+            deliveries = cluster.nodes["a"].state.event_store.deliveries()
+            claimed.append(sum(one.state is DeliveryState.CLAIMED for one in deliveries))
+
+        assert (max(claimed), len(attempts)) == (1, 3)
+
+
+@pytest.mark.parametrize("once", [False, True])
+def test_delivery_that_a_cooldown_stops_after_its_claim_is_sent_later(monkeypatch, once):
+    turns = [False, False, True]
+
+    async def turn(self, hold):
+        return turns.pop(0)
+
+    monkeypatch.setattr(Starts, "turn", turn)
+    cluster, attempts = started(once=once, retry_schedule=[])
+    with cluster:
+        cluster.publish("e1", via="a")
+        cluster.run(1.0)
+
+        assert (turns, [one.outcome for one in attempts]) == ([], ["delivered"])
+        assert cluster.receiver.arrived == {("hook", "e1"): 1}
+
+
+def test_time_without_a_waiting_delivery_does_not_count_as_failing():
+    cluster, attempts = started(retry_schedule=[], disable_after=10)
+    with cluster:
+        cluster.receiver_fails()
+        for id in ("e1", "e2"):
+            cluster.publish(id, via="a")
+            cluster.run(12.0)
+
+        assert [one.pauses for one in attempts] == [False, False]
