@@ -50,7 +50,7 @@ def test_a_node_without_outbound_network_gets_nothing_until_it_has_recovered(dro
     for number in range(3):
         cluster.add(Resource(f"new{number}", kind="held"), via="b")
     cluster.run(1.0)
-    assert loads(cluster) == [6, 0, 6]
+    assert loads(cluster) == [7, 0, 5]  # for placing the new ones, the three that b has given up still count on b
     cluster.run(30.0)
 
     assert closed_at(cluster, "a", "c") == []
