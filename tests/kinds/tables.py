@@ -37,6 +37,8 @@ KINDS: tuple[type[DescribedResource], ...] = (
 _TABLE = re.compile(r"(<!-- fields of (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
 _FIELD = re.compile(r"^(\w+(?:, \w+)*): (.*)")
 _DEFAULT = re.compile(r"(?:^| )Default: (.+)\.$")
+# The two rows of the TLS fields would say the same.
+_TLS_ROWS = re.compile(r"\| `tls_ca` .*\n\| (?=`tls_cert`)")
 # Code, or a value that isn't marked as code yet.
 _VALUE = re.compile(r'`[^`]*`|("[^"]*"|^(?:[0-9.]+|True|False)$)')
 # Fields that several kinds share, by the section that describes them.
@@ -63,7 +65,7 @@ def field_table(described: type) -> str:
         text = _DEFAULT.sub("", text).replace("|", "\\|")
         text = next((f"See {link}." for link, shared in _SHARED.items() if names[0] in shared), text)
         rows.append(f"| {', '.join(f'`{name}`' for name in names)} | {_as_code(shown)} | {_as_code(text)} |")
-    return "\n".join(rows) + "\n"
+    return _TLS_ROWS.sub("| `tls_ca`, ", "\n".join(rows)) + "\n"
 
 
 def renewed(page: str) -> str:
