@@ -6,6 +6,7 @@ from collections.abc import Callable
 from itertools import count
 from pathlib import Path
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -15,20 +16,21 @@ from pydrm.core.commands.settings import AddVoter, Form, RaiseProtocol
 from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.core.decide.recovery import SKIPPED_NUMBERS
 from pydrm.core.invariants import check
-from pydrm.core.machine import Outcome
+from pydrm.core.machine import Outcome, apply
 from pydrm.core.snapshot import take
 from pydrm.core.state.records.settings import Voter
 from pydrm.core.state.state import State
 from pydrm.engine import Engine, EngineConfig, Membership, Port, RaftStatus, SystemHost
 from pydrm.engine.disk.data_directory import DataDirectory, Identity, read_identity
 from pydrm.engine.disk.disk import NewFile
-from pydrm.engine.disk.recovery import Recovered, recover
+from pydrm.engine.disk.recovery import Recovered, recover, rejection_reason
 from pydrm.engine.disk.restore import SnapshotReader
 from pydrm.engine.disk.snapshots import SnapshotHeader, Snapshots, encoded, snapshots_in
+from pydrm.engine.disk.stored_state import read_stored_state
 from pydrm.errors import ConfigurationError, DiskFailed
 from tests.engine.loops import on_a_loop
 from tests.engine.memory_disk import MemoryDisk
-from tests.engine.voter_data import LOST_ID, TTL_MS, VOTERS, add, lay_out, numbered, opened_as_a
+from tests.engine.voter_data import LOG, LOST_ID, TTL_MS, VOTERS, add, lay_out, numbered, opened_as_a
 
 DATA = Path("/data")
 JOURNAL = DATA / "journal-00000000000000000001"
@@ -204,6 +206,40 @@ def test_recovery_skips_a_corrupt_snapshot_and_uses_the_newest_valid_one():
     )
 
 
+def add_snapshot(disk: MemoryDisk, cluster_id: str = LOST_ID) -> None:
+    """Store a snapshot of the first five entries, which also stay in the log."""
+    state = State()
+    for command in LOG[:4]:
+        apply(state, Request(command))
+    picture = take(state)
+    header = SnapshotHeader(cluster_id, 5, 2, f"{state.digest:032x}", picture.head)
+    disk.files[DATA / "snapshot-00000000000000000005-2"] = b"".join(encoded(header, picture))
+
+
+def make_identical_replica(disk: MemoryDisk) -> None:
+    disk.files[DATA / "identity.json"] = msgspec.json.encode(replace(identity(disk), host="pod"))
+
+
+def test_only_the_entries_after_the_snapshot_are_applied():
+    disk = voter()
+    add_snapshot(disk)
+
+    result = recovered(disk)
+
+    assert (result.snapshot, result.entries, result.resources) == (5, 1, 3)
+
+
+@pytest.mark.parametrize(("cluster_id", "base"), [(LOST_ID, (5, 2)), ("orders-other", None)])
+def test_state_of_an_identical_replica_is_read_from_snapshots_of_its_own_cluster_only(cluster_id, base):
+    disk = voter()
+    add_snapshot(disk, cluster_id)
+    make_identical_replica(disk)
+
+    stored = read_stored_state(DATA, disk)
+
+    assert (stored.base, sorted(stored.state.records)) == (base, ["r1", "r2", "r3"])
+
+
 # --- whenever it is interrupted --------------------------------------------------------------------------------------
 
 
@@ -291,6 +327,14 @@ def test_a_node_that_was_never_part_of_a_cluster_is_refused():
 def test_non_voting_node_is_rejected(log: tuple[Command, ...]):
     """A worker, or a voter that lost its directory and has followed the others since."""
     assert "a has no vote as replica id-1" in rejection(voter(*log, committed=3))
+
+
+def test_directory_of_an_identical_replica_is_rejected():
+    disk = voter()
+    make_identical_replica(disk)
+
+    assert "belongs to an identical replica" in rejection(disk)
+    assert "belongs to an identical replica" in rejection_reason(read_stored_state(DATA, disk))
 
 
 def test_a_log_without_the_clusters_first_command_is_refused():

@@ -9,7 +9,7 @@ import pytest
 from pydrm.agent.events.deliveries import DeliveryAccess
 from pydrm.core.state.records.events import DeliveryState
 from pydrm.handlers.http.starts import Starts
-from tests.handlers.webhook.test_moves import row, started
+from tests.handlers.webhook.test_moves import move, row, started
 
 
 def hang(cluster, ids):
@@ -133,3 +133,22 @@ def test_time_without_a_waiting_delivery_does_not_count_as_failing():
             cluster.run(12.0)
 
         assert [one.pauses for one in attempts] == [False, False]
+
+
+@pytest.mark.parametrize("once", [False, True])
+def test_delivery_that_is_claimed_when_the_webhook_moves_is_left_to_the_next_holder(monkeypatch, once):
+    async def turn(self, hold):
+        await asyncio.sleep(1.0)
+        return True
+
+    monkeypatch.setattr(Starts, "turn", turn)
+    cluster, _ = started(once=once)
+    with cluster:
+        sent, senders = cluster.receiver.sent, []
+        cluster.receiver.sent = lambda host, *request: (senders.append(host.name), sent(host, *request))
+        cluster.publish("e1", via="a")
+        cluster.run(0.5)
+        target = move(cluster)
+        cluster.run(4.0)
+
+        assert (senders, cluster.nodes["a"].state.event_store.deliveries()) == ([target], [])
