@@ -24,9 +24,11 @@ export function lastMessage({ messages, last_message_age: age }) {
 export const ORIGINS = { app: "in the app", third_party: "at the third party" };
 
 /** Describe for how long and where a row of /v1/resources has been failing, or return "" if it isn't. */
-export function failure({ failing_since: since, origin }) {
-  const age = since ? `for ${duration(Math.max(Date.now() / 1000 - since, 0))}` : "";
-  return origin ? ["failing", age, ORIGINS[origin]].filter(Boolean).join(" ") : "";
+export function failure({ failing_since: since, origin, origin_since: originSince }) {
+  // If the origin has changed, the present one accounts for only a part of the time.
+  const times = [since, ORIGINS[origin] && originSince].filter(Boolean);
+  const ages = new Set(times.map((time) => `for ${duration(Math.max(Date.now() / 1000 - time, 0))}`));
+  return origin ? ["failing", [...ages].join(", "), ORIGINS[origin]].filter(Boolean).join(" ") : "";
 }
 
 /** Return a time of day, such as 12:03:04. */
