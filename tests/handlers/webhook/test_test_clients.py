@@ -8,9 +8,11 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 from aiohttp import web
+from aiohttp.test_utils import TestServer
 
 from pydrm import Client, ClusterRefused
 from pydrm.admin import AdminServer
+from pydrm.admin.guards import answer_errors
 from pydrm.agent.relay import webhook_tests
 from pydrm.cli.exits import Exit
 from pydrm.cli.main import main
@@ -58,6 +60,18 @@ def test_client_returns_the_attempt(monkeypatch):
         assert (attempt.outcome, attempt.status, attempt.body) == ("failed", 404, "später")
         assert abs(attempt.started_at - datetime.now(UTC)) < timedelta(hours=1)
         assert again.value.reason == "rate-limited"
+
+    run(scenario)
+
+
+def test_client_tells_a_node_without_the_route_from_a_missing_webhook():
+    async def scenario(drm, receiver):
+        without_routes = TestServer(web.Application(middlewares=[answer_errors]))
+        async with without_routes as older, AdminServer(drm, "127.0.0.1:0") as current:
+            for url, reason in [(str(older.make_url("")), "unsupported"), (current.url, "not-found")]:
+                with pytest.raises(ClusterRefused) as rejected:
+                    await asyncio.to_thread(Client(url).webhooks.test, "hook", "ping", {})
+                assert rejected.value.reason == reason
 
     run(scenario)
 
