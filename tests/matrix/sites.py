@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from types import SimpleNamespace
 
 import attrs
 
@@ -110,6 +111,11 @@ def source_method(name):
     return register
 
 
+def interceptor(drm, code, cell):
+    drm.on_connect("code")(lambda connect: connect.intercept(lambda data: code(SimpleNamespace(data=data))))
+    return {"on_connect": "code"}
+
+
 def server(drm, code, cell):
     if cell.site.kind != "http_poll":
         return {}
@@ -141,6 +147,7 @@ SITES = [
     Site("tear_down", "source.plugin", RELEASE, source_method("tear_down")),
     Site("on_attempt", "webhook", AFTER, lambda drm, code, cell: drm.on_attempt(code) and {}),
     *(Site("on_connect", kind, OPENING, named("on_connect"), ("async", "def", "yield")) for kind in CONNECTED),
+    Site("intercept", "websocket", MESSAGE, interceptor, ("loop",)),
     *(Site("on_request", kind, OPENING, named("on_request")) for kind in ("http_poll", "webhook")),
     *(Site("on_message", kind, MESSAGE, named("on_message", field)) for kind, field in CALLBACKS.items()),
     *(
