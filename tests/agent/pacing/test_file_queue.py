@@ -30,3 +30,23 @@ async def test_burst_of_starts_uses_up_the_counted_descriptors():
     assert [start.done() for start in starts] == [True] * 3 + [False] * 37
     for start in starts:
         start.cancel()
+
+
+@in_virtual_time
+async def test_handle_lacks_files_only_while_it_waits_after_the_report(monkeypatch):
+    limit, reports = file_limit.FileLimit(), []
+    monkeypatch.setattr(file_queue, "file_limit", limit)
+    monkeypatch.setattr(limit, "room", lambda most: None)
+    queue = FileQueue(LoopClock(), may_raise=False)
+    start = asyncio.create_task(queue.enter(7, reports.append))
+    await asyncio.sleep(0)
+    assert not queue.has_reported(7)
+
+    running = asyncio.create_task(queue.run())
+    await asyncio.sleep(1)
+    assert (len(reports), queue.has_reported(7), queue.has_reported(8)) == (1, True, False)
+
+    monkeypatch.setattr(limit, "room", lambda most: 1)
+    assert await start
+    assert not queue.has_reported(7)
+    running.cancel()
