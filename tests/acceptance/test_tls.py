@@ -108,7 +108,8 @@ def test_expired_and_foreign_certificates_are_rejected_until_replaced(tmp_path: 
             for name in "ab":
                 assert found in problem(scenario.cluster[name])
                 assert len(lines(scenario.cluster[name], f"rejected 'c'.*{found}")) == 1
-                assert len(lines(scenario.cluster["c"], f"{name} rejected this node: {told}")) == 1
+                # After five seconds, "waiting to join" quotes each problem too.
+                assert len(lines(scenario.cluster["c"], f"complaints: {name} rejected this node: {told}")) == 1
 
             make("node", "c", "--force", at=certificates)
             scenario.settle("abc", started_s)
