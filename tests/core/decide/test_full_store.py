@@ -9,15 +9,18 @@ import pytest
 
 from pydrm.core.codec import encode_checkpoint
 from pydrm.core.commands.event_store import DiscardDeliveries, DiscardWaiting, Publish, PublishTo, Verdict
+from pydrm.core.commands.handles import Streak
 from pydrm.core.commands.resources import PauseResources, RemoveResources, ResumeResources
 from pydrm.core.decide import event_store as deciding
 from pydrm.core.machine import decide
 from pydrm.core.state.event_store_changes import OverflowCounted
 from pydrm.core.state.history import Happened
 from pydrm.core.state.records import events
+from pydrm.core.state.records.failures import Fault, Scope
 from pydrm.core.state.responses import Done, Reason, Rejected
 from pydrm.manager.views.event_store import event_store_of
 from tests.core.build import Cluster, add, calls, numbered, rejected, through_bytes
+from tests.core.decide.handles.test_failing import report
 from tests.core.decide.test_event_store import claim, publish, settle, subscribe
 from tests.core.timed_cluster import timed_cluster
 
@@ -303,6 +306,17 @@ def test_backlog_just_above_its_share_makes_room(monkeypatch):
     assert built.state.event_store.dropped(events.ALL_SUBSCRIPTIONS) == 1
 
 
+def test_share_does_not_protect_a_failing_webhook(monkeypatch):
+    monkeypatch.setattr(events, "PAYLOADS_BYTES_MAX", 90)
+    built = with_backlogs(5, healthy=0, failing=0, new=0)
+    for name, size in (("healthy", 60), ("failing", 25)):
+        publish(built, name, name, b"x" * size)
+    fail_for(built, "failing", 5)
+
+    assert publish(built, "e", "new", b"x" * 10) == Done(created=1)
+    assert (backlog(built, "healthy"), backlog(built, "failing")) == (["healthy"], [])
+
+
 def test_only_event_of_a_healthy_webhook_is_never_dropped(monkeypatch):
     monkeypatch.setattr(events, "PAYLOADS_BYTES_MAX", 90)
     built = with_equal_backlogs(5, 44)
@@ -376,9 +390,9 @@ def test_id_of_a_directed_or_unnamed_event_does_not_suppress_a_later_one(first):
 # --- since protocol 7
 
 
-def kill(built: Cluster, name: str) -> None:
+def kill(built: Cluster, name: str, size: int = 2) -> None:
     """Publish an event for *name*, which becomes a dead letter."""
-    publish(built, f"{name}-dead{built.state.next_number}", name)
+    publish(built, f"{name}-dead{built.state.next_number}", name, b"x" * size)
     event = built.state.event_store.of(name)[-1].event
     claim(built, name, event=event)
     settle(built, Verdict.DEAD, name, event=event)
@@ -460,6 +474,51 @@ def test_stalled_backlog_within_its_share_outlasts_dead_letters(monkeypatch, lim
     assert [
         (one.overflow.resource, one.only_dead) for one in changes if isinstance(one, OverflowCounted) and one.reported
     ] == [("other", True)]
+
+
+def with_stalled_backlog(monkeypatch: pytest.MonkeyPatch) -> Cluster:
+    """A full store of 100 bytes: a dead letter of "other", and one of "failing" before its three waiting events."""
+    monkeypatch.setattr(events, "PAYLOADS_BYTES_MAX", 100)
+    built = with_backlogs(7, other=0, failing=0)
+    kill(built, "other", 10)
+    kill(built, "failing", 30)
+    for number in range(3):
+        publish(built, f"e{number}", "failing", b"x" * 20)
+    stall(built, "failing", "failing")
+    return built
+
+
+def test_dropped_dead_letter_does_not_bring_a_stalled_backlog_within_its_share(monkeypatch):
+    built = with_stalled_backlog(monkeypatch)
+
+    publish(built, "next", "other", b"x" * 40)
+
+    assert (backlog(built, "failing"), built.state.event_store.dropped("other")) == (["e1", "e2"], 0)
+
+
+def test_event_that_needs_every_rule_of_eviction_drops_each_record_once(monkeypatch):
+    built = with_stalled_backlog(monkeypatch)
+
+    assert publish(built, "next", "other", b"x" * 80) == Done(created=1)
+
+    assert (backlog(built, "failing"), backlog(built, "other")) == (["e2"], ["next"])
+    assert [built.state.event_store.dropped(name) for name in ("failing", "other")] == [3, 1]
+
+
+@pytest.mark.parametrize(
+    ("has_worked", "scope", "expected"),
+    [(False, Scope.ATTEMPT, 0), (True, Scope.STARTUP, 0), (True, Scope.ATTEMPT, 0.25)],
+)
+def test_webhook_that_cannot_start_or_has_never_worked_holds_up_no_publisher(monkeypatch, has_worked, scope, expected):
+    """Its checkpoint shows no failure, only its holder's report does."""
+    monkeypatch.setattr(events, "EVENTS_MAX", 12)
+    built = with_backlogs(7, r=3)
+    if has_worked:
+        built.save("r", encode_checkpoint({"accepted": 1}))
+
+    report(built, Streak(1000, Fault(), origin_since_ms=1000, scope=scope))
+
+    assert fill(built) == expected
 
 
 def test_dead_receivers_that_share_events_lose_only_the_oldest(monkeypatch):

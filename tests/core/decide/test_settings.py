@@ -474,3 +474,29 @@ def test_cluster_of_an_early_release_is_not_new(is_emptied):
 
     assert machine.do(RaiseProtocol(7)) == Done()
     assert machine.state.first_lists is None
+
+
+@pytest.mark.parametrize("before", ["a restart", "a removed resource"])
+def test_empty_cluster_that_only_this_release_has_used_is_new(before):
+    """Otherwise its events would not wait for the first lists."""
+    machine = timed_cluster(3, protocol=1)
+    if before == "a restart":
+        machine.restart("a")
+    else:
+        machine.do(add("used"))
+        machine.do(RemoveResources(("used",)))
+        machine.settle()
+
+    assert machine.do(RaiseProtocol(7)) == Done()
+    assert machine.state.first_lists == {}
+
+
+def test_first_lists_are_part_of_the_digest():
+    machine = timed_cluster(3, protocol=7)
+    digests = {machine.digest}
+
+    for loaded in (False, True):
+        machine.do(RecordFirstLists(("one",), loaded=loaded))
+        digests.add(machine.digest)
+
+    assert len(digests) == 3

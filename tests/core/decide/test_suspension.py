@@ -286,6 +286,29 @@ def test_node_without_a_lease_cannot_give_up() -> None:
     assert rejected(outcome) is Reason.EXPIRED
 
 
+@pytest.mark.parametrize(("protocol", "remembered"), [(5, 1), (6, 0)])
+def test_pause_forgets_who_gave_up_since_protocol_6(protocol: int, remembered: int) -> None:
+    c = timed_cluster(resources=1, protocol=protocol)
+    c.give_up("r0000")
+    c.settle()
+
+    pause(c, "r0000")
+
+    assert len(c.assignment("r0000").failed) == remembered
+
+
+@pytest.mark.parametrize(("protocol", "nodes"), [(5, ["b", "a"]), (6, ["a", "b", "a"])])
+def test_node_that_gave_up_first_stays_first_since_protocol_6(protocol: int, nodes: list[str]) -> None:
+    """Rebalancing counts the resource on that node."""
+    c = timed_cluster(2, resources=1, protocol=protocol)
+    c.do(EndQuarantine("r0000", quarantine(c, "r0000")))
+    assert ([node for node, _ in c.assignment("r0000").failed], c.holder("r0000")) == (["a", "b"], "a")
+
+    c.give_up("r0000")
+
+    assert [node for node, _ in c.assignment("r0000").failed] == nodes
+
+
 # --- code that blocks the event loop ---------------------------------------------------------------------------------
 
 MINUTE_MS = 60_000
@@ -364,6 +387,15 @@ def test_resume_and_a_new_definition_end_the_quarantine(command: ResumeResources
     assert (c.phase("r0000"), c.state.is_blamed("r0000")) == (Phase.HELD, False)
     c.do(blame(c, 2))
     assert c.state.is_blamed("r0000") is counts_on
+
+
+def test_first_blame_is_part_of_the_digest() -> None:
+    c = timed_cluster(resources=1)
+    before = c.digest
+
+    c.do(blame(c, 0))
+
+    assert c.digest != before
 
 
 def test_repeated_blame_counts_once() -> None:

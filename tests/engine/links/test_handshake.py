@@ -104,6 +104,14 @@ def test_a_voter_of_another_replica_is_refused(of_b: Hello):
     assert rejection_reason(formed("a"), of_b, None) == reason
 
 
+def test_only_the_node_with_the_wrong_directory_counts_as_isolated():
+    """It must not advise a recovery, because the others may have quorum."""
+    known, emptied = formed("a"), hello("b", replica_id="new")
+
+    assert handshake.rejection_reason(emptied, known, None).isolates
+    assert not handshake.rejection_reason(known, emptied, None).isolates
+
+
 def test_worker_with_a_voters_name_is_rejected():
     assert "pydrm nodes replace b" in rejection_reason(formed("a"), worker("b", replica_id="new"), None)
 

@@ -70,6 +70,16 @@ def test_uncommitted_confirmation_after_a_no_op_counts():
     assert "a had entry 9" in str(disks.rejection_reason(hello(state, "a", log_end=8)))
 
 
+@pytest.mark.parametrize("voters", [1, 3])
+def test_old_copy_is_to_be_emptied_only_if_other_voters_have_the_data(voters: int):
+    state = a_confirmed(7)
+    state.settings = replace(state.settings, voters=state.settings.voters[:voters])
+
+    advice = str(StaleDisks(hello(state, "b"), state).rejection_reason(hello(state, "a", log_end=6)))
+
+    assert ("empty its directory" in advice, "--force-new-cluster" in advice) == (voters > 1, voters == 1)
+
+
 def test_identical_replica_on_an_old_copy_needs_no_command():
     state = a_confirmed(7)
 

@@ -8,7 +8,7 @@ from collections import Counter
 import pytest
 from aiohttp import web
 
-from pydrm import Webhook
+from pydrm import Temporary, Webhook
 from pydrm.agent.handles.failure import FailedAttempt
 from pydrm.handlers.webhook.schedule import CatchUp
 from tests.handlers.test_partial_failures import run
@@ -73,6 +73,43 @@ def test_rejected_events_get_one_early_attempt_and_keep_their_schedule():
         await asyncio.sleep(125)
         assert [receiver.requests[f"bad{n}"] for n in (1, 2, 3, 4)] == [3] * 4
         assert len(dead(drm)) == 4
+
+    run(scenario, receiver.respond)
+
+
+def test_delay_of_a_hook_holds_up_no_other_webhook_of_the_host():
+    receiver = Receiver(200)
+
+    async def scenario(drm, url):
+        @drm.on_request("sign")
+        async def sign(request):
+            raise Temporary("the vault is busy", delay=600)
+
+        fields = {"url": url, "secret": SECRET, "allow": ["127.0.0.1/32"], "budget": "shared"}
+        await drm.add(Webhook("hook", topics="orders", on_request="sign", **fields))
+        await drm.add(Webhook("other", topics="users", **fields))
+        await publish(drm, "e1")
+        await drm.publish("users", 1, event_id="e2")
+        await asyncio.sleep(3)
+
+        assert receiver.requests == {"e2": 1}
+
+    run(scenario, receiver.respond)
+
+
+@pytest.mark.parametrize("has_worked", [False, True])
+def test_brief_failure_counts_in_the_fill_level_only_if_the_receiver_has_worked(has_worked):
+    """Otherwise a publisher that watches the level would not slow down, and the receiver would lose events."""
+    receiver = Receiver(200)
+
+    async def scenario(drm, url):
+        await drm.add(hook(url, retry_schedule=[1, "1h"]))
+        await publish(drm, *["e1"] * has_worked)
+        receiver.status = 500
+        await drm.publish("orders", bytes(50_000), event_id="e2")
+        await asyncio.sleep(8)
+
+        assert (receiver.requests["e2"], drm.status()["event_store"]["fill"] > 0) == (2, has_worked)
 
     run(scenario, receiver.respond)
 

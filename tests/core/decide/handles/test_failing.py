@@ -54,6 +54,18 @@ def test_failures_are_part_of_the_digest():
     assert one.state.digest != other.state.digest
 
 
+@pytest.mark.parametrize(
+    ("protocol", "digest"), [(5, 0xD3265DD36D31F9A6C7B7B07A6617DCDF), (6, 0xC5ED1ACDF8EC403B368D9DBE133A45F)]
+)
+def test_digest_of_a_failure_is_that_of_release_0_5_0(protocol, digest):
+    """Nodes of two versions compare their digests during an upgrade."""
+    built = cluster("a", protocol=protocol)
+
+    report(built, Streak(1000, THEIRS, origin_since_ms=700))
+
+    assert built.state.failing.digest == digest
+
+
 def test_holder_that_only_waits_keeps_the_last_fault():
     built = cluster("a")
     report(built, Streak(1000, THEIRS))

@@ -25,6 +25,7 @@ from pydrm.core.state.state import State
 from pydrm.core.tables.queue import Queue
 from tests.core.build import add, begun, changed_by, cluster, join, numbered, remove, renew
 from tests.core.random_log import RandomLog
+from tests.core.timed_cluster import timed_cluster
 
 # --- who gets it -----------------------------------------------------------------------------------------------------
 
@@ -451,3 +452,16 @@ def test_cached_scan_moves_the_same_resources_as_a_full_scan(monkeypatch: pytest
 
     assert moves > 100
     assert given_up > 100
+
+
+@pytest.mark.parametrize(("protocol", "holders"), [(6, "aab"), (7, "bab")])
+def test_given_up_resource_counts_on_its_first_node_when_new_ones_are_placed(protocol: int, holders: str):
+    machine, new = timed_cluster(2, protocol=protocol), numbered(3, "new")
+    machine.apply(add("failing"))
+    machine.give_up("failing")
+    machine.settle()
+    assert machine.holder("failing") == "b"
+
+    machine.apply(add(*new))
+
+    assert "".join(map(machine.holder, new)) == holders
