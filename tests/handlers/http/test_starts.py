@@ -62,6 +62,29 @@ def test_fan_out_starts_a_few_requests_at_a_time_although_all_hang(starts, has_b
     run(scenario, hang)
 
 
+@pytest.mark.parametrize(("closes", "pause_s"), [(False, 0.5), (True, 0.5), (False, 5)])
+def test_only_requests_that_probably_need_no_handshake_start_in_larger_groups(starts, closes, pause_s):
+    async def respond(request):
+        await asyncio.sleep(0.1)
+        response = web.Response()
+        if closes:
+            response.force_close()
+        return response
+
+    async def scenario(drm, url):
+        await drm.add(hooks(url))
+        await asyncio.sleep(5)
+        for _ in range(3):
+            starts.clear()
+            await drm.publish("news", 1)
+            await asyncio.sleep(pause_s)
+
+        assert starts.total() == MANY
+        assert (max(starts.values()) > 2 * STARTS_MAX) == (not closes and pause_s < 1)
+
+    run(scenario, respond)
+
+
 @pytest.mark.parametrize("interval", [4, 600])
 def test_polls_that_fall_due_together_start_a_few_at_a_time(starts, interval):
     """The longer interval has claims, whose commit spreads the polls."""
