@@ -677,6 +677,33 @@ def test_moving_resource_stays_open_on_its_old_holder_during_a_cooldown(group: s
     run_scenario(scenario)
 
 
+@pytest.mark.parametrize("group", ["", "other.example.com"])
+@pytest.mark.parametrize(("overlap", "most"), [(False, 1), (True, 2)])
+def test_next_holder_that_prepares_connects_early_only_with_overlap(group: str, overlap: bool, most: int) -> None:
+    """Nothing but the previous holder keeps it waiting: its rate is free, and the cooldown is another host's."""
+
+    async def scenario() -> None:
+        agents = AgentCluster()
+        third = ThirdParty(agents)
+        third.closing_takes_s = 0.1
+        third.node("a")
+        agents.limit("other.example.com", connects_per_s=100)
+        agents.add("r", group=group, overlap=overlap)
+        await until(lambda: agents.is_open("r", by="a"))
+        third.node("b")
+        assert agents.state.settings is not None
+        agents.state.set_settings(replace(agents.state.settings, protocol=2))
+        agents.do(HoldBack("a", agents.state.nodes["a"].incarnation, API, 60_000, "429"))
+
+        agents.drain("a")
+
+        assert agents.assignment("r").target is not None
+        await until(lambda: agents.is_open("r", by="b"))
+        assert ([visit.node for visit in third.visits], third.most_at_once()) == (["a", "b"], most)
+
+    run_scenario(scenario)
+
+
 def test_partitioned_node_honours_its_cooldown_and_proposes_it_again() -> None:
     """It proposes the cooldown again for the remaining time."""
 

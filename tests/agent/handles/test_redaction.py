@@ -8,7 +8,10 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from pydrm import HttpStream, Message, ResourceManager
+from pydrm import HttpStream, Message, Resource, ResourceManager
+from pydrm.agent.handles.redaction import without_secrets
+from pydrm.testing.held import Held
+from tests.agent.handles.test_closing import SlowToClose
 from tests.handlers.http_server import site
 from tests.waiting import until
 
@@ -60,3 +63,23 @@ def test_resource_without_secrets_logs_the_original_exception(caplog: pytest.Log
     raised = fail_once("skip", {}, caplog)
 
     assert [record.exc_info[1] for record in caplog.records if record.exc_info] == raised
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"url": f"wss://user:{KEY}@feed.example/"},
+        {"url": f"wss://feed.example/?key={KEY}"},
+        {"proxy": f"http://user:{KEY}@proxy.example"},
+        {"config": {"database": f"postgresql://user:{KEY}@db.example/shop"}},
+        {"headers": {"Authorization": f"Bearer {KEY}", "Accept": "expired"}},
+    ],
+    ids=["password", "query", "proxy", "setting", "header"],
+)
+def test_credential_inside_a_definition_is_redacted_and_other_text_is_kept(fields: dict[str, Any]) -> None:
+    async def scenario() -> str:
+        held = Held(SlowToClose(), Resource("r", kind="custom", **fields))
+        await held.end_lease()
+        return without_secrets(held.hold, f"the key {KEY} has expired")
+
+    assert asyncio.run(scenario()) == "the key {redacted} has expired"

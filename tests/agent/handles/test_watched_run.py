@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from pydrm.agent.handles.kind import HandlerOptions, Kinds
 from tests.agent.agent_cluster import AgentCluster, until
 from tests.agent.handles.test_run import forever, in_virtual_time, logged_runs
 
@@ -67,3 +68,16 @@ async def test_tasks_of_an_interrupted_handler_keep_it_in_the_fence():
     tasks[0].cancel()
     await asyncio.sleep(0.3)
     assert handle.token not in node.fence.tokens()
+
+
+@pytest.mark.parametrize("on_unfenced", ["exit", "log"])
+@pytest.mark.parametrize(
+    "attributes", [{}, {"only_guarded_sockets": True, "guard_ports": [9]}], ids=["unguarded", "no socket"]
+)
+@in_virtual_time
+async def test_handler_decides_whether_the_process_exits_if_it_outlives_the_lease(monkeypatch, attributes, on_unfenced):
+    monkeypatch.setattr(Kinds, "options", lambda self, name: HandlerOptions(on_unfenced))
+
+    node, handle = await start_near_expiry(logged_runs([], closes_in_s=999), **attributes)
+
+    assert node.fence.needs_exit(handle.token) is (on_unfenced == "exit")
