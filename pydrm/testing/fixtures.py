@@ -76,8 +76,8 @@ def pydrm_connect(pydrm_hold: Callable[..., RecordedHold]) -> Callable[..., Reco
     The fields `url`, `headers` and `subscribe` are its initial values. Templates in them are not rendered.
 
     After `open`, the socket receives the *incoming* messages as they are, and raises those that are exceptions. When
-    none is left, it raises TimeoutError. What it sends is in `hold.sent`. After the hook, `command` plays
-    `drm.send`, and `arrive` passes a message to the function of `intercept`.
+    none is left, it raises TimeoutError. What it sends is in `hold.sent`. After the hook, `command` simulates
+    `drm.send`, and `arrive` passes a message to the function given to `intercept`.
     """
     from copy import deepcopy
 

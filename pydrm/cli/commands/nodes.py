@@ -11,7 +11,7 @@ from pydrm.cli.client import client_of
 from pydrm.cli.exits import Exit
 from pydrm.cli.listing import listed
 from pydrm.cli.options import add_client_options
-from pydrm.cli.output.results import print_json
+from pydrm.cli.output.results import print_json, print_result
 from pydrm.cli.output.tables import print_table
 from pydrm.client.client import Client
 from pydrm.text.escaping import one_line
@@ -82,10 +82,7 @@ def role_of(node: Mapping[str, Any]) -> str:
 
 def _forget(arguments: argparse.Namespace) -> Exit:
     client_of(arguments).forget_node(arguments.name)
-    if arguments.json:
-        print_json({"forgotten": arguments.name})
-    else:
-        print(f"forgot {arguments.name}")
+    print_result(arguments, {"forgotten": arguments.name}, f"forgot {arguments.name}")
     return Exit.OK
 
 

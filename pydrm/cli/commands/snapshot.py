@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import argparse
-import json
 from pathlib import Path
 from typing import Any
 
 import attrs
 
+from pydrm.cli.commands.wal import read_retrying, without_field
 from pydrm.cli.exits import Exit, Failed
 from pydrm.cli.listing import repeated
 from pydrm.cli.options import add_watch
+from pydrm.cli.output.results import print_json
 from pydrm.cli.output.tables import print_table
 from pydrm.core import invariants
 from pydrm.core.sections import Section
@@ -22,7 +23,6 @@ from pydrm.engine.disk.restore import SnapshotReader
 from pydrm.engine.disk.snapshots import Snapshot, SnapshotHeader, snapshots_in
 from pydrm.errors import ConfigurationError
 
-_ATTEMPTS = 10
 _DIGEST_SHOWN = 8
 
 
@@ -57,7 +57,7 @@ def run_snapshot(arguments: argparse.Namespace) -> Exit:
 
 def _list(arguments: argparse.Namespace) -> Exit:
     """Print the snapshots, or the resources in the newest good one; then raise Failed if any snapshot is damaged."""
-    snapshots, state = _check_all(arguments.directory)
+    snapshots, state = read_retrying(arguments.directory, _check_all)
     if not snapshots:
         raise Failed(f"no snapshot found in {arguments.directory}", exit=Exit.INVALID)
     records = _records(state) if arguments.records and state is not None else []
@@ -65,7 +65,7 @@ def _list(arguments: argparse.Namespace) -> Exit:
         shown: dict[str, Any] = {"snapshots": [_flat(one) for one in snapshots]}
         if arguments.records:
             shown["records"] = records
-        print(json.dumps(shown, indent=2, ensure_ascii=False))
+        print_json(shown)
     elif arguments.records:
         head = ("id", "kind", "holder", "token", "phase")
         print_table(head, [tuple(record[name] for name in head) for record in records])
@@ -77,23 +77,14 @@ def _list(arguments: argparse.Namespace) -> Exit:
     return Exit.OK
 
 
-def _check_all(directory: str) -> tuple[list[_Checked], State | None]:
+def _check_all(directory: Path) -> tuple[list[_Checked], State | None]:
     """Read all snapshots in *directory*; return them, oldest first, and the state of the latest valid one."""
-    for _ in range(_ATTEMPTS):
-        snapshots, newest = [], None
-        try:
-            for snapshot in snapshots_in(Path(directory), LocalDisk()):
-                one, state = _check(snapshot)
-                snapshots.append(one)
-                newest = state or newest
-        except FileNotFoundError as error:
-            # A running node may have just deleted a snapshot, so retry. The directory may also be missing.
-            gone = error
-        except OSError as error:
-            raise Failed(f"{directory} cannot be read: {error.strerror}", exit=Exit.INVALID) from error
-        else:
-            return snapshots, newest
-    raise Failed(f"{directory} cannot be read: {gone.strerror or gone}", exit=Exit.INVALID) from gone
+    snapshots, newest = [], None
+    for snapshot in snapshots_in(directory, LocalDisk()):
+        one, state = _check(snapshot)
+        snapshots.append(one)
+        newest = state or newest
+    return snapshots, newest
 
 
 def _check(snapshot: Snapshot) -> tuple[_Checked, State | None]:
@@ -103,8 +94,7 @@ def _check(snapshot: Snapshot) -> tuple[_Checked, State | None]:
         for _ in snapshot_reader.steps():
             pass
     except ConfigurationError as error:
-        # Strip the "data_dir: " prefix; this command has no such setting.
-        return _Checked(snapshot, None, str(error).removeprefix(f"{error.field}: ")), None
+        return _Checked(snapshot, None, without_field(error)), None
     wrong = invariants.verify(snapshot_reader.state)
     if f"{snapshot_reader.state.digest:032x}" != snapshot_reader.heading.digest:
         wrong.append("state digest mismatch")

@@ -17,6 +17,7 @@ from pydrm.cli.activity import duration
 from pydrm.cli.exits import Exit, Failed
 from pydrm.cli.listing import repeated
 from pydrm.cli.options import add_watch
+from pydrm.cli.output.results import print_json
 from pydrm.cli.output.tables import print_table
 from pydrm.core.codec import CodecError, decode_entry, encode_request
 from pydrm.engine.disk.disk import Disk
@@ -56,9 +57,9 @@ def run_wal(arguments: argparse.Namespace) -> Exit:
 def read_or_fail(directory: str) -> StoredState:
     """Read a data directory that may be in use. Raises Failed."""
     try:
-        return _read(directory, lambda path: read_stored_state(path, LocalDisk()))
+        return read_retrying(directory, lambda path: read_stored_state(path, LocalDisk()))
     except ConfigurationError as error:
-        raise Failed(_text_of(error), exit=Exit.INVALID) from error
+        raise Failed(without_field(error), exit=Exit.INVALID) from error
 
 
 def content_lines(stored: StoredState) -> list[str]:
@@ -86,17 +87,17 @@ def content_as_json(stored: StoredState) -> dict[str, Any]:
 
 def _inspect(arguments: argparse.Namespace) -> Exit:
     """Print the log up to the first corrupt record, then raise Failed if there is one."""
-    seen = _read(arguments.directory, lambda directory: _scan(directory, LocalDisk(), entries=arguments.entries))
+    seen = read_retrying(arguments.directory, lambda path: _scan(path, LocalDisk(), entries=arguments.entries))
     if not seen.segments and seen.damage is None:
         raise Failed(f"no write-ahead log found in {arguments.directory}", exit=Exit.INVALID)
     if arguments.json:
-        print(json.dumps(_flat(seen, entries=arguments.entries), indent=2, ensure_ascii=False))
+        print_json(_flat(seen, entries=arguments.entries))
     elif arguments.entries:
         _print_entries(seen.entries)
     else:
         _print_segments(seen.segments)
     if seen.damage is not None:
-        raise Failed(_text_of(seen.damage), exit=Exit.INVALID)
+        raise Failed(without_field(seen.damage), exit=Exit.INVALID)
     return Exit.OK
 
 
@@ -112,7 +113,8 @@ def _verify(arguments: argparse.Namespace) -> Exit:
     return Exit.OK
 
 
-def _read(directory: str, read: Callable[[Path], T]) -> T:
+def read_retrying(directory: str, read: Callable[[Path], T]) -> T:
+    """Call *read* with a data directory that may be in use. Turn an OSError into `Failed`."""
     for _ in range(_ATTEMPTS):
         try:
             return read(Path(directory))
@@ -124,8 +126,8 @@ def _read(directory: str, read: Callable[[Path], T]) -> T:
     raise Failed(f"{directory} cannot be read: {gone.strerror or gone}", exit=Exit.INVALID) from gone
 
 
-def _text_of(error: ConfigurationError) -> str:
-    # Strip the "data_dir: " prefix; this command has no such setting.
+def without_field(error: ConfigurationError) -> str:
+    """Return the message without the "data_dir: " prefix, because these commands have no such setting."""
     return str(error).removeprefix(f"{error.field}: ")
 
 

@@ -14,11 +14,16 @@ def print_json(value: object) -> None:
     print(json.dumps(value, indent=2, ensure_ascii=False))
 
 
-def print_count(arguments: argparse.Namespace, verb: str, count: int) -> None:
+def print_result(arguments: argparse.Namespace, value: object, text: str) -> None:
+    """Print *value* with --json, and otherwise *text*."""
     if arguments.json:
-        print_json({verb: count})
+        print_json(value)
     else:
-        print(f"{verb} {counted(count, 'resource')}")
+        print(text)
+
+
+def print_count(arguments: argparse.Namespace, verb: str, count: int) -> None:
+    print_result(arguments, {verb: count}, f"{verb} {counted(count, 'resource')}")
 
 
 def print_done(arguments: argparse.Namespace, verb: str, done: Sequence[str]) -> None:

@@ -57,7 +57,7 @@ class SimReceiver:
         silent: Does not respond.
         down: The webhooks whose requests get a 500.
         discarded: The deliveries that the app has asked to discard.
-        warnings: What the nodes have logged about the event store; None if that isn't recorded.
+        warnings: The event store's warnings from all nodes; None if they aren't recorded.
         arrived: How many times each event arrived.
         violations: A description of each invariant violation.
     """

@@ -1,8 +1,8 @@
 """
-An app that publishes from a new cluster's first moment, into an event store with small limits.
+An app that starts publishing while its cluster is still forming, into an event store with small limits.
 
-Its configuration has some webhooks, and a source that lists the others. It tells the receiver which of them each
-acknowledged event was meant for, and `SimReceiver.problems` accounts for every one.
+Some webhooks are configured, and a source lists the others. The app tells the receiver which webhooks each
+acknowledged event was meant for, and `SimReceiver.problems` checks that none is lost silently.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from pydrm.testing.simulation.listing import SimListing, SimOrigin
 
 __all__ = ["Shop"]
 
-# The webhooks of each topic. None has both sorts: after a failed first fetch, its events would miss the listed ones.
+# The webhooks of each topic. No topic mixes the two types: after a failed first fetch, listed ones would miss events.
 _TOPICS = {
     "configured.all": ("configured1", "configured2", "configured3"),
     "configured.1": ("configured1",),
@@ -79,8 +79,8 @@ class Shop:
         """
         Lower the limits, and give the receiver the event store's warnings even if logging is disabled.
 
-        Publishing begins at once, but the block only when the protocol is active: a cluster that lacks a voter then
-        waits for no list.
+        Publishing starts at once, but the block is entered only when the protocol is active. A cluster that loses a
+        voter before then doesn't wait for the source's first list.
         """
         self._cluster = cluster
         warnings = cluster.receiver.warnings = []

@@ -99,7 +99,7 @@ class ResponseParser:
             head = bytes(unread[: end.start() + 1])
             del unread[: end.end()]
             status, headers = _STATUS.match(head), header_fields(head)
-            # A rejection keeps its status even if a line is no header.
+            # A rejection keeps its status even if a header line is malformed.
             if status is None or (status[1] == b"101" and 1 + len(headers) != head.count(b"\n")):
                 raise InvalidMessage(INVALID_RESPONSE)
             # Any number of informational responses may come first (RFC 9110, section 15.2).
