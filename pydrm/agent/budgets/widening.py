@@ -7,7 +7,7 @@ say whom its limit applies to, and one customer may have many scopes, so this is
     Rule 1.  Once `SCOPES` scopes are rate limited at a host, and no other succeeds there on this node, a wide cooldown
              starts. It is short and never grows, because the guess may be wrong.
     Rule 2.  It applies only to resources that have a scope, and have yet to succeed or were last rate limited
-             themselves (`Gate.wide`). A resource that works never waits because of another scope.
+             themselves (`GateState.wide`). A resource that works never waits because of another scope.
     Rule 3.  A success doesn't count if the same scope is rate limited afterwards. Some servers accept a connection and
              then close it with "too many requests".
 """

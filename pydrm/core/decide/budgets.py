@@ -22,6 +22,7 @@ from __future__ import annotations
 
 from collections import Counter
 from math import isfinite
+from zlib import crc32
 
 from msgspec.structs import replace
 
@@ -220,3 +221,15 @@ def _put(draft: Draft, assignment: Assignment, old: Holder, new: Holder) -> None
 
 def _kept(budget: Budget, per_node: int | None = None) -> Change:
     return BudgetChanged(budget, per_node) if budget.limits or budget.cooldowns else BudgetDropped(budget.group)
+
+
+def scope_name(resource: str, third_party: str) -> str:
+    """
+    Return the name of a resource's own cooldown, or of the wide one for "*". It applies only at *third_party*.
+
+    A name that is too long is truncated, and `split_scope` then no longer returns its parts.
+    """
+    name = f"{resource}@{third_party}"
+    if len(name) > GROUP_CHARACTERS_MAX:
+        return f"{name[: GROUP_CHARACTERS_MAX - 9]}~{crc32(name.encode()):08x}"
+    return name

@@ -48,7 +48,7 @@ def reading_of(config: Config, node: RunningNode | None, counts: Counts, *, now:
         else {},
         moves=node.supervisor.moves.taken.by_label() if node is not None else {},
         reconnects=node.agent.limiter.reconnects.by_label() if node is not None else {},
-        rejections=node.agent.limiter.rejections.by_label() if node is not None else {},
+        rejections=node.agent.limiter.rate_limits.rejections.by_label() if node is not None else {},
         callback_failures=counts.callback_failures,
         lost_messages=lost,
         elections_won=status.elections_won if status is not None else 0,

@@ -8,7 +8,8 @@ import pytest
 from aiohttp import web
 
 from pydrm import Hold, HttpPoll, Resource, ResourceManager, Temporary, Webhook
-from pydrm.agent.budgets.limiter import SHARED_MAX_S, Gate, Limiter, has_own_credentials
+from pydrm.agent.budgets.limiter import Gate, Limiter
+from pydrm.agent.budgets.rate_limits import SHARED_MAX_S, has_own_credentials
 from pydrm.agent.budgets.widening import ESCALATED_COOLDOWN_S, SCOPES
 from tests.agent.agent_cluster import Actor, AgentCluster, run_scenario
 from tests.agent.budgets.test_limiter import API, Clock, limiter

@@ -10,6 +10,7 @@ from pydrm import ClusterRefused
 from pydrm.core.commands.budgets import SetBudget
 from pydrm.core.commands.handles import HandleReport, Report
 from pydrm.core.commands.resources import PauseResources
+from pydrm.core.decide.budgets import scope_name
 from pydrm.core.protocol_history import Since
 from pydrm.core.state import history
 from pydrm.core.state.records.assignments import Condition
@@ -140,6 +141,17 @@ def test_why_gives_a_remedy_for_a_budget_wait():
     assert (
         why_of(built.state, "r2")["remedy"] == "g is rate limited for up to 30 s; to retry now: pydrm budgets resume g"
     )
+
+
+@pytest.mark.parametrize("id", ["r", "r" * 250])
+def test_why_finds_the_cooldown_of_one_resource_even_if_its_name_is_truncated(id: str):
+    built, name = timed_cluster(1), scope_name(id, "api.example.com")
+    built.apply(add(id))
+    built.start_cooldown(name, 30_000)
+
+    remedy = why_of(built.state, id, local=LocalFacts("api.example.com"))["remedy"]
+
+    assert remedy.startswith(f"{name} is rate limited for up to 30 s")
 
 
 def test_why_gives_the_reason_of_a_move_in_the_past_tense():
