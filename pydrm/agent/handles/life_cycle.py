@@ -38,7 +38,7 @@ class Trigger(enum.Enum):
 
 
 class Phase(enum.Enum):
-    """How far a handle has got."""
+    """The state of a handle."""
 
     WAITING = enum.auto()  # for a backoff, a budget or a file descriptor
     RUNNING = enum.auto()

@@ -45,5 +45,4 @@ _BY_NAME = {
 
 
 def traits_of(kind: str) -> Traits:
-    """Return the traits of the kind with the name *kind*."""
     return _SOURCE if kind.startswith(SOURCE_PREFIX) else _BY_NAME.get(kind, _CONNECTION)

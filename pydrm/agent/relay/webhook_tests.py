@@ -3,14 +3,13 @@ Implements `drm.webhooks.test`: asks the holder of a webhook, from any node, to 
 
     Rule 1.  The event bypasses the event store and the webhook's queue, so it needs no Raft log entry.
     Rule 2.  The call is repeated only while nothing has been sent: the webhook is opening, or moving.
-    Rule 3.  A test doesn't wait for a limit. It ignores those that pydrm chose, and is rejected by the others.
+    Rule 3.  A test never waits. It ignores pydrm's own backoff, and is rejected by a budget or a receiver's delay.
     Rule 4.  A failure is only reported to the caller. A success ends the webhook's wait, as `resume` would.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from math import ceil
 from shlex import quote
 
@@ -21,7 +20,7 @@ from pydrm.agent.cluster import Cluster
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.running_call import Releasing
 from pydrm.agent.handles.traits import traits_of
-from pydrm.agent.relay.messages import TIMEOUT_S_MAX, Order, OrderResponse, encoded
+from pydrm.agent.relay.messages import TIMEOUT_S_MAX, Order, OrderResponse, SendOrder, encoded
 from pydrm.core.codec import resource_of
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.records.assignments import Condition, Holder, Phase
@@ -38,16 +37,9 @@ _RESPONSE_FRACTION, _RESPONSE_MAX_S = 0.2, 1.5
 
 
 class WebhookTests:
-    """
-    Both sides of a test. Use it only on the application's event loop.
+    """Both sides of a test. Use it only on the application's event loop."""
 
-    Args:
-        send_order: Sends a request to a holder and returns the response.
-    """
-
-    def __init__(
-        self, cluster: Cluster, agent: Agent, send_order: Callable[[Holder, Order], Awaitable[OrderResponse]]
-    ) -> None:
+    def __init__(self, cluster: Cluster, agent: Agent, send_order: SendOrder) -> None:
         self._cluster = cluster
         self._agent = agent
         self._send_order = send_order
@@ -127,7 +119,7 @@ class WebhookTests:
         return OrderResponse("delivered", content=encoded(fields_of(attempt)))
 
     def _limit(self, hold: Hold) -> str:
-        """Count a test against the limits of *hold*. Return the one that rejects it, or ""."""
+        """Count a test against the limits of *hold*. Return why it is rejected, or ""."""
         if hold.resource.id in self._busy:
             return "it takes one test at a time, a second apart"
         budget = hold._budget

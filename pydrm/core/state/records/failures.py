@@ -75,11 +75,11 @@ class Failing(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 class LostLeases(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """
-    The leases that a resource's code has cost, by blocking the event loop. Since protocol 7.
+    How often a resource's code has blocked the event loop until a lease expired. Since protocol 7.
 
     Attributes:
-        count: How many there were in a row.
-        token, at_ms: Those of the latest `Blame`.
+        count: The number of consecutive expired leases.
+        token, at_ms: From the latest `Blame`.
         quarantine: The number of the quarantine that it began, or 0.
     """
 
