@@ -111,7 +111,7 @@ def test_at_most_once_claims_only_after_the_previous_success_is_committed():
 def test_delivery_that_a_cooldown_stops_after_its_claim_is_sent_later(monkeypatch, once):
     turns = [False, False, True]
 
-    async def turn(self, hold):
+    async def turn(self, hold, *, reuses):
         return turns.pop(0)
 
     monkeypatch.setattr(Starts, "turn", turn)
@@ -137,7 +137,7 @@ def test_time_without_a_waiting_delivery_does_not_count_as_failing():
 
 @pytest.mark.parametrize("once", [False, True])
 def test_delivery_that_is_claimed_when_the_webhook_moves_is_left_to_the_next_holder(monkeypatch, once):
-    async def turn(self, hold):
+    async def turn(self, hold, *, reuses):
         await asyncio.sleep(1.0)
         return True
 
