@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from pydrm.testing import simulate
+from pydrm import ConfigurationError
+from pydrm.testing import check_handler, simulate
 from pydrm.testing.simulation.faults import Life
 
 pytestmark = [pytest.mark.pure, pytest.mark.slow]
@@ -126,6 +127,15 @@ def test_app_handler_runs_under_the_same_faults(kind: str, code: int, tmp_path: 
     monkeypatch.syspath_prepend(tmp_path)
 
     assert simulate.main(["--app", "simulated_app:set_up", "--kind", kind, "--seeds", "1", "--seconds", "5"]) == code
+
+
+def test_profile_that_would_not_run_the_app_handler_is_rejected(capsys):
+    with pytest.raises(SystemExit):
+        simulate.main(["--app", "simulated_app:set_up", "--kind", "mine", "--profile", "everything", "events"])
+    assert "events never runs the handler" in capsys.readouterr().err
+
+    with pytest.raises(ConfigurationError, match="events never runs your handler"):
+        check_handler(lambda drm, host: None, "mine", profile="events")
 
 
 @pytest.mark.parametrize("seeds", ["x", "5-3", ""])
