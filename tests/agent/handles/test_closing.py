@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 
+from pydrm.agent.handles.hooks import HoldHooks
 from pydrm.agent.handles.life_cycle import Phase
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.resource import Resource
 from pydrm.testing.held import Held
+from tests.agent.handles.test_run import forever, in_virtual_time, logged_runs, start
 from tests.waiting import until
 
 
@@ -106,3 +109,66 @@ def test_force_close_revokes_and_cancels_once_and_ends_a_restart(phase):
         assert (kind.runs, kind.cancellations - before, held.task.cancelled()) == (1, 1, True)
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(("extension_s", "flushed"), [(None, False), (10, True)])
+@in_virtual_time
+async def test_on_released_outlasts_the_close_timeout_only_if_no_holder_is_waiting(extension_s, flushed):
+    hooks, log = HoldHooks(), []
+
+    @hooks.on_released
+    async def flush(hold):
+        await asyncio.sleep(5)
+        log.append("flushed")
+
+    _, handle = await start(logged_runs(log), hooks=hooks)
+    await asyncio.sleep(1)
+    if extension_s is not None:
+        handle.extend_release(asyncio.get_running_loop().time() + extension_s)
+
+    await handle.end(2.0)
+
+    assert log == ["begins", "closed", *["flushed"] * flushed]
+
+
+@in_virtual_time
+async def test_extension_for_on_released_does_not_apply_to_the_handler():
+    _, handle = await start(logged_runs(log := [], closes_in_s=5))
+    await asyncio.sleep(1)
+    handle.extend_release(asyncio.get_running_loop().time() + 10)
+
+    await handle.end(2.0)
+
+    assert log == ["begins"]
+
+
+@in_virtual_time
+async def test_release_waits_for_a_queued_message_whose_callback_has_not_begun():
+    queue, log = SimpleNamespace(is_draining=True, drain=lambda timeout_s, overlaps: None), []
+
+    async def script(hold):
+        hold._calls.queue_opens(queue)
+        hold.ready()
+        await asyncio.sleep(1.5)
+        log.append("delivered")
+        hold._calls.queue_closes()
+        await forever()
+
+    _, handle = await start(script)
+    await asyncio.sleep(1)
+
+    await handle.end(2.0, hook_timeout_s=2.0)
+
+    assert log == ["delivered"]
+
+
+@in_virtual_time
+async def test_agent_offers_no_closing_handle():
+    cluster, handle = await start(logged_runs([]))
+    await asyncio.sleep(1)
+
+    cluster.remove("r")
+    await asyncio.sleep(0.1)
+
+    assert handle.hold.valid
+    assert cluster.nodes["a"].agent.handle("r", handle.token) is None

@@ -39,6 +39,20 @@ async def test_handler_closes_before_the_lease_expires_and_restarts_after_a_rene
     assert log == ["begins", "closed", "begins"] and handle.errors is None
 
 
+@pytest.mark.parametrize("request_name", ["release", "reconnect"])
+@in_virtual_time
+async def test_request_does_not_interrupt_an_early_close(request_name):
+    _, handle = await start_near_expiry(logged_runs(log := []))
+
+    if request_name == "release":
+        await handle.end(2.0)
+    else:
+        handle.reconnect()
+
+    await asyncio.sleep(0.8)
+    assert log == ["begins", "closed"]
+
+
 @in_virtual_time
 async def test_close_that_hangs_is_interrupted_although_the_lease_is_renewed():
     node, _ = await start_near_expiry(logged_runs(log := [], closes_in_s=999))

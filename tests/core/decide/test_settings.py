@@ -450,7 +450,7 @@ def test_first_list_is_awaited_until_it_has_loaded_once():
     machine.do(RecordFirstLists(("one", "unknown"), loaded=True))
     machine.do(RecordFirstLists(("one", "two"), loaded=False))
 
-    assert machine.state.first_lists == {"one": True, "two": False}
+    assert (machine.state.first_lists, machine.state.awaited_lists) == ({"one": True, "two": False}, ["two"])
     assert through_bytes(machine.state).digest == machine.state.digest
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from pydrm.core.codec import definition_of
 from pydrm.core.state.records.definitions import Definition
-from pydrm.core.state.records.requirements import Requirements, requirements_of
+from pydrm.core.state.records.requirements import Requirements, has_address_guard, requirements_of
 from pydrm.core.state.records.resource import Resource
 
 
@@ -40,3 +40,20 @@ def test_unrelated_requires_field_adds_no_requirements(value: object):
 
 def test_undecodable_fields_add_no_requirements():
     assert requirements_of(Definition("r", "websocket", b"\xc1")) == Requirements("websocket")
+
+
+@pytest.mark.parametrize(
+    ("kind", "fields", "is_guarded"),
+    [
+        ("websocket", {"address_guard": True}, True),
+        ("websocket", {"address_guard": False}, False),
+        ("websocket", {}, False),
+        ("mqtt", {"address_guard": True}, False),
+        ("source.http", {"defaults": {"address_guard": True}}, True),
+        ("source.http", {}, False),
+        ("http_poll", {"address_guard": True, "defaults": {}}, True),
+    ],
+)
+def test_address_guard_of_a_resource_or_of_the_defaults_of_a_source_is_found(kind: str, fields: dict, is_guarded: bool):
+    """An older node would ignore it, so such a definition waits for the upgrade."""
+    assert has_address_guard(kind, fields) is is_guarded
