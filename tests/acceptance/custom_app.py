@@ -16,9 +16,11 @@ from examples.mqtt import hold_mqtt
 from examples.nightly import hold_nightly
 from examples.postgres_listen import hold_listen
 from pydrm import Hold, ResourceManager
+from tests.acceptance.freezing import allow_freezing
 
 
 def set_up(drm: ResourceManager) -> None:
+    allow_freezing()
     diary = os.open(os.environ["CUSTOM_DIARY"], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 
     class Lines:

@@ -13,9 +13,11 @@ import time
 from pathlib import Path
 
 from pydrm import Message, ResourceManager
+from tests.acceptance.freezing import allow_freezing
 
 
 def set_up(drm: ResourceManager) -> None:
+    allow_freezing()
     node = drm.status()["node"]
     path = Path(os.environ["FEED_DIARY"]) / f"{node}.jsonl"
     diary = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND)

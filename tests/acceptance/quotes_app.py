@@ -12,9 +12,11 @@ import os
 import time
 
 from pydrm import ResourceManager, Response
+from tests.acceptance.freezing import allow_freezing
 
 
 def set_up(drm: ResourceManager) -> None:
+    allow_freezing()
     ledger = os.open(os.environ["QUOTES_LEDGER"], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 
     @drm.on_message("write down")

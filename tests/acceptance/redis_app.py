@@ -13,9 +13,11 @@ import time
 from pydrm import ResourceManager
 from pydrm.handlers.redis.pubsub import ChannelMessage
 from pydrm.handlers.redis.stream import Entry
+from tests.acceptance.freezing import allow_freezing
 
 
 def set_up(drm: ResourceManager) -> None:
+    allow_freezing()
     diary = os.open(os.environ["REDIS_DIARY"], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 
     def write(resource: str, token: int, number: int) -> None:

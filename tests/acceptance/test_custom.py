@@ -23,6 +23,7 @@ import psycopg
 import pytest
 
 from pydrm.testing.processes import ProcessCluster
+from tests.acceptance.freezing import freeze_between_callbacks
 from tests.acceptance.scenario import LEASE_TTL_S, with_app
 from tests.servers import mosquitto, postgres
 from tests.waiting import PATIENCE_S
@@ -188,10 +189,11 @@ def test_resources_resume_under_higher_tokens_after_kill_9(scenario: Scenario, r
         scenario.all_go_on()
 
 
+@pytest.mark.linux
 def test_frozen_holder_does_nothing_on_resume(scenario: Scenario) -> None:
     """Its connections stayed open, and their buffers contain the messages that arrived."""
     victim = scenario.holder_of("channel-0")
-    scenario.cluster[victim].freeze()
+    freeze_between_callbacks(scenario.cluster[victim])
     scenario.all_go_on()
     thawed_s = time.monotonic()
     before = {id: lines[-1].token for id, lines in scenario.lines().items()}

@@ -13,6 +13,7 @@ import attrs
 import pytest
 
 from pydrm.testing.processes import ProcessCluster
+from tests.acceptance.freezing import freeze_between_callbacks
 from tests.acceptance.quotes import Asked, Quotes
 from tests.acceptance.scenario import LEASE_TTL_S, with_app
 from tests.waiting import wait_until
@@ -103,8 +104,7 @@ def test_resumed_poller_neither_polls_nor_reports_under_its_old_token(
         assert stale.keys() & waiting and stale.keys() - waiting
         scenario.quotes.keep_waiting(victim, waiting)
         time.sleep(2 * QUICK_S)
-        frozen_s = scenario.cluster[victim].freeze()
-        scenario.cluster[victim].wait_frozen()
+        frozen_s = freeze_between_callbacks(scenario.cluster[victim])
         scenario.quotes.quote = "second"
         scenario.until(lambda: scenario.all_are_told("second"))
         scenario.quotes.answer_all()

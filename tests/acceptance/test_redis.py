@@ -19,6 +19,7 @@ import pytest
 import redis
 
 from pydrm.testing.processes import ProcessCluster
+from tests.acceptance.freezing import freeze_between_callbacks
 from tests.acceptance.json_lines import JsonLines
 from tests.acceptance.scenario import LEASE_TTL_S, with_app
 from tests.servers import Server, redis_server
@@ -158,11 +159,12 @@ def test_a_planned_move_loses_no_entry(tmp_path: Path, monkeypatch: pytest.Monke
             scenario.wait_until_heard(writer.written + 1)
 
 
+@pytest.mark.linux
 def test_frozen_holder_delivers_nothing_on_resume(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its sockets stayed open, and their buffers contain the messages that arrived."""
     with make_scenario(tmp_path, monkeypatch) as (scenario, writer):
         victim = scenario.holder_of("channel-0")
-        scenario.cluster[victim].freeze()
+        freeze_between_callbacks(scenario.cluster[victim])
         scenario.wait_until_heard(writer.written + 1)
         scenario.cluster[victim].thaw()
         scenario.wait_until_heard(writer.written + 50)

@@ -20,6 +20,7 @@ from pydrm.client.client import Client
 from pydrm.errors import ClusterRefused, DrmError, Unavailable
 from pydrm.testing.processes import ProcessCluster
 from tests.acceptance.feed import Feed
+from tests.acceptance.freezing import freeze_between_callbacks
 from tests.acceptance.json_lines import JsonLines
 from tests.acceptance.scenario import with_app
 from tests.waiting import PATIENCE_S, wait_until
@@ -145,6 +146,7 @@ def test_kill_9_of_the_holder_loses_nothing_in_between(
             scenario.until_all_are_held(time.monotonic())
 
 
+@pytest.mark.linux
 def test_frozen_holder_delivers_nothing_on_resume(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rounds: range
 ) -> None:
@@ -152,7 +154,7 @@ def test_frozen_holder_delivers_nothing_on_resume(
     with make_scenario(tmp_path, monkeypatch) as scenario:
         for number in rounds:
             victim = scenario.holder(RESOURCES[number % len(RESOURCES)])
-            frozen_s = scenario.cluster[victim].freeze()
+            frozen_s = freeze_between_callbacks(scenario.cluster[victim])
             scenario.until_all_are_held(frozen_s + LEASE_TTL_S)
             scenario.cluster[victim].thaw()
             time.sleep(1)
