@@ -174,3 +174,25 @@ def test_release_waits_for_the_attempt_hook_but_not_for_an_idle_webhook():
 
         assert [one.event_id for one in attempts] == ["e1", "e2"]
         assert handle.hold._calls.label == ""
+
+
+def test_drop_is_logged_although_no_node_has_a_lease_when_it_is_committed(monkeypatch, caplog):
+    monkeypatch.setattr("pydrm.core.state.records.events.EVENTS_MAX", 3)
+    cluster, _ = started()
+    with cluster:
+        cluster.receiver_fails()
+        leader = cluster.nodes["a"].manager.status()["leader"]
+        others = [name for name in "abc" if name != leader]
+        for number in range(3):
+            cluster.publish(f"e{number}", via=leader)
+        cluster.run(1.0)
+        for name in others:
+            cluster.kill(name)
+        cluster.publish("e3", via=leader)
+        cluster.run(10.0)
+        assert "store is full" not in caplog.text
+
+        cluster.start(others[0])
+        cluster.run(10.0)
+
+        assert caplog.text.count("the event store is full: dropping the oldest deliveries of 'hook' (1 so far)") == 1
