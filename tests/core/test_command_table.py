@@ -63,6 +63,8 @@ RELEASED = {
     "DiscardDeliveries": (85, 5, "NONE"),
     "PublishTo": (86, 6, "NONE"),
     "DiscardWaiting": (87, 6, "NONE"),
+    "RecordFirstLists": (95, 7, "NONE"),
+    "Blame": (97, 7, "FEW"),
 }
 
 
