@@ -10,7 +10,8 @@ A scratch copy of the source gets a switch for each mutant, and is imported once
 each mutant would change a result. Each mutant then gets only those tests, the nearest first, in a fork, until the
 budget is used up.
 
-A mutant may disable the address guard, so run this on a machine or in a namespace whose only network is loopback.
+A mutant may disable the address guard, and a test of that guard would then really connect. So this program first moves
+into a network namespace that has nothing but loopback, and exits if it cannot.
 """
 
 # ruff: noqa: T201 (a command-line program)
@@ -19,6 +20,8 @@ from __future__ import annotations
 
 import argparse
 import ast
+import ctypes
+import fcntl
 import importlib
 import json
 import os
@@ -26,6 +29,8 @@ import re
 import resource
 import shutil
 import signal
+import socket
+import struct
 import subprocess
 import sys
 import tempfile
@@ -40,11 +45,14 @@ from typing import NamedTuple
 import pytest
 
 ROOT = Path(__file__).resolve().parents[1]
-SOURCES = ("pydrm/core", "pydrm/handlers/webhook", "pydrm/engine", "pydrm/agent/handles")
-TESTS = ("tests/core", "tests/handlers/webhook", "tests/engine", "tests/agent")
+# These tests run pydrm in other processes, where no mutant is active.
+IGNORED = ("tests/acceptance", "tests/docs", "tests/kubernetes", "tests/sdks")
 FIRST_RUN_TIMEOUT_S = 120
 WAITING_COST = 0.05  # in the budget, relative to computing
 MEMORY_BYTES_MAX = 3 << 30  # a mutant may allocate in an endless loop
+
+CLONE_NEWUSER, CLONE_NEWNET = 0x10000000, 0x40000000
+SIOCSIFFLAGS, IFF_UP = 0x8914, 1
 
 SWITCH = """
 active = None
@@ -73,12 +81,13 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("commit", help="usually that of the last release")
     parser.add_argument(
-        "--only", nargs="+", default=SOURCES, metavar="PATH", help="the source to mutate, in this order"
+        "--only", nargs="+", default=["pydrm"], metavar="PATH", help="in this order; by default, every changed file"
     )
-    parser.add_argument("--tests", nargs="+", default=TESTS, metavar="PATH")
+    parser.add_argument("--tests", nargs="+", default=["tests"], metavar="PATH")
     parser.add_argument("--slow", action="store_true", help="also use the tests that are marked slow")
     parser.add_argument("--budget", type=float, default=2.0, metavar="SECONDS", help="of CPU time for each mutant")
     options = parser.parse_args()
+    leave_the_network()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     changed = {path: lines for one in options.only for path, lines in changed_lines(options.commit, one).items()}
     with tempfile.TemporaryDirectory(prefix="pydrm-mutate-") as name:
@@ -88,7 +97,22 @@ def main() -> int:
         sys.path[0] = os.environ["PYTHONPATH"] = name
         arguments = ["-qs", "--assert=plain", "--tb=no", "-p", "no:timeout", "-o", "addopts=--import-mode=importlib"]
         arguments += ["--disable-warnings", f"--basetemp={scratch / 'tmp'}", "-m", "" if options.slow else "not slow"]
+        arguments += [f"--ignore={folder}" for folder in IGNORED]
         return pytest.main([*arguments, *options.tests], plugins=[Runner(mutants, options.budget)])
+
+
+def leave_the_network() -> None:
+    """Move this process into a new network namespace, unless it has only loopback already. Exit if that fails."""
+    if [name for _, name in socket.if_nameindex()] == ["lo"]:
+        return
+    user, group = os.geteuid(), os.getegid()
+    if sys.platform != "linux" or ctypes.CDLL(None).unshare(CLONE_NEWNET | (CLONE_NEWUSER if user else 0)) != 0:
+        sys.exit("cannot create a network namespace; run this on Linux as root, or in `docker run --network none`")
+    if user:
+        for name, text in {"setgroups": "deny", "uid_map": f"{user} {user} 1", "gid_map": f"{group} {group} 1"}.items():
+            Path("/proc/self", name).write_text(text)
+    with socket.socket() as sock:
+        fcntl.ioctl(sock, SIOCSIFFLAGS, struct.pack("16sH22x", b"lo", IFF_UP))
 
 
 # --- making mutants --------------------------------------------------------------------------------------------------
@@ -111,7 +135,8 @@ def changed_lines(commit: str, folder: str) -> dict[str, set[int]]:
 def make_copy(scratch: Path, changed: dict[str, set[int]]) -> list[Mutant]:
     for folder in ("pydrm", "tests", "benchmarks", "examples", "docs"):
         shutil.copytree(ROOT / folder, scratch / folder, ignore=shutil.ignore_patterns("__pycache__"))
-    shutil.copy(ROOT / "setup.cfg", scratch)
+    for name in ("setup.cfg", "tox.ini", "README.md", "CHANGELOG.md", "CONTRIBUTING.md"):
+        shutil.copy(ROOT / name, scratch)
     (scratch / "mutation_switch.py").write_text(SWITCH)
     mutants: list[Mutant] = []
     for path, lines in changed.items():
