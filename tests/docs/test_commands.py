@@ -77,11 +77,15 @@ def test_database_tutorial_follows_the_table_and_survives_a_crash(tmp_path: Path
     page.write_text((ROOT / "docs/sync-from-your-database.md").read_text().replace("\nsqlite3 ", f"\n{sqlite3} "))
 
     with Terminal(str(page), tmp_path) as terminal:
-        terminal.follow(until="PYDRM_NODE=c")
-        wait_for_holders(terminal, {"a", "b", "c"}, "accounts ann bob cat dan eve")
+        terminal.follow(until="PYDRM_NODE=dev")
+        wait_for_holders(terminal, {"dev"}, "accounts ann bob cat dan eve")
+        terminal.follow(until="pydrm refresh")
+        terminal.wait_for("fay message")
+        terminal.follow(until="pydrm refresh")
+        wait_for_holders(terminal, {"dev"}, "accounts bob cat dan eve fay")
+        terminal.kill("PYDRM_NODE=dev")
         terminal.follow()
         wait_for_holders(terminal, {"a", "b", "c"}, "accounts bob cat dan eve fay")
-        terminal.wait_for("fay message")
 
         terminal.kill("PYDRM_NODE=c")
 

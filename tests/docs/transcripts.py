@@ -107,7 +107,7 @@ class Cluster:
 
         class Accounts:
             async def fetch_resources(self) -> list[Websocket]:
-                return [Websocket(id, url=url, on_message="trades") for id in ("ann", "bob", "cat", "dan", "eve")]
+                return [Websocket(id, url=url, on_message="trades") for id in ("bob", "cat", "dan", "eve", "fay")]
 
         return Accounts
 
