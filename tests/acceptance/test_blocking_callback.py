@@ -54,7 +54,7 @@ def test_code_that_hangs_is_quarantined_after_two_nodes(tmp_path: Path, kind: st
         clients = {name: Client(scenario.cluster[name].admin, timeout=PATIENCE_S) for name in names}
 
         clients["a"].add(Resource("ann", kind=kind, seconds=3600, log=""))
-        wait_until(lambda: sum("ann is quarantined for 600 s" in scenario.cluster[name].log() for name in names) >= 3)
+        wait_until(lambda: sum("ann is quarantined for 60 s" in scenario.cluster[name].log() for name in names) >= 3)
 
         blocked = [name for name in names if "ran out, because the event loop" in scenario.cluster[name].log()]
         others = [name for name in names if name not in blocked]

@@ -6,6 +6,7 @@ import pytest
 
 from pydrm.core.commands.handles import Blame, Failure, GiveUp, HandleReport, Report
 from pydrm.core.commands.resources import AddResources, EndQuarantine, PauseResources, RemoveResources, ResumeResources
+from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.core.state.records.assignments import Condition, Phase
 from pydrm.core.state.records.definitions import SuspensionCause
 from pydrm.core.state.responses import Done, Reason, Rejected
@@ -318,8 +319,8 @@ def blame(c: Cluster, minute: int) -> Blame:
     return Blame("r0000", c.token("r0000"), "order", 1_800_000_000_000 + minute * MINUTE_MS)
 
 
-def blamed_twice() -> Cluster:
-    c = timed_cluster(resources=1)
+def blamed_twice(protocol: int = PROTOCOL) -> Cluster:
+    c = timed_cluster(resources=1, protocol=protocol)
     c.do(blame(c, 0))
     c.do(blame(c, 1))
     c.release("r0000")
@@ -360,10 +361,17 @@ def test_late_blame_does_not_prolong_the_quarantine() -> None:
     assert rejected(c.apply(third)) is Reason.STALE
 
 
-def test_quarantine_doubles_up_to_a_day_and_is_forgotten_after_a_quiet_hour() -> None:
-    c, minute, minutes = blamed_twice(), 1, []
+@pytest.mark.parametrize(
+    ("protocol", "expected"),
+    [
+        (7, [10, 20, 40, 80, 160, 320, 640, 1280, 1440, 1440, 1440]),
+        (8, [1, 10, 20, 40, 80, 160, 320, 640, 1280, 1440, 1440]),
+    ],
+)
+def test_quarantine_grows_up_to_a_day_and_is_forgotten_after_a_quiet_hour(protocol: int, expected: list[int]) -> None:
+    c, minute, minutes = blamed_twice(protocol), 1, []
 
-    for quiet in [60] * 9 + [61]:
+    for quiet in [60] * 10 + [61]:
         suspension = c.record("r0000").suspension
         minutes.append(suspension.duration_ms // MINUTE_MS)
         c.do(EndQuarantine("r0000", suspension.number))
@@ -372,8 +380,25 @@ def test_quarantine_doubles_up_to_a_day_and_is_forgotten_after_a_quiet_hour() ->
         if c.state.quarantined:
             c.release("r0000")
 
-    assert minutes == [10, 20, 40, 80, 160, 320, 640, 1280, 1440, 1440]
+    assert minutes == expected
     assert c.phase("r0000") is Phase.HELD
+
+
+@pytest.mark.parametrize(
+    ("protocol", "is_releasing", "rows"), [(7, False, 1), (7, True, 0), (8, False, 1), (8, True, 1)]
+)
+def test_history_records_the_quarantine_once(protocol: int, is_releasing: bool, rows: int) -> None:
+    c = timed_cluster(resources=1, protocol=protocol)
+    c.do(blame(c, 0))
+    if is_releasing:
+        pause(c, "r0000")
+        c.do(ResumeResources(("r0000",)))
+
+    c.do(blame(c, 1))
+    c.release("r0000")
+
+    assert c.phase("r0000") is Phase.SUSPENDED
+    assert sum("blocked the event loop" in row.detail for row in c.state.history.of("r0000")) == rows
 
 
 @pytest.mark.parametrize(
