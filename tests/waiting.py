@@ -14,8 +14,8 @@ from typing import Any
 
 __all__ = ["PATIENCE_S", "SteadyClock", "SteadyLoop", "assert_cancellable", "collect_garbage", "until", "wait_until"]
 
-# A busy machine may be twenty times slower than a quiet one. A little later pytest prints where each thread stands: see
-# `faulthandler_timeout` in setup.cfg.
+# A busy machine may be twenty times slower than a quiet one. This is less than `timeout` in setup.cfg, so a wait
+# fails with its own message before pytest ends the test.
 PATIENCE_S = 100.0
 
 

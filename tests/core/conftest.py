@@ -1,8 +1,7 @@
 """
 Hypothesis profiles: fixed cases by default, many more with PYDRM_HYPOTHESIS=long.
 
-The long profile is random and prints how to reproduce a failure. It takes minutes: run it with `-o
-faulthandler_timeout=0`, because dumping the stacks of running threads can crash Python 3.11.
+The long profile is random and prints how to reproduce a failure. It takes minutes, so run it with `--timeout 0`.
 """
 
 from __future__ import annotations

@@ -1,0 +1,75 @@
+"""Operators alert on `event_name`, so docs/monitoring.md lists every event that can be logged as an error."""
+
+from __future__ import annotations
+
+import ast
+import re
+from collections.abc import Iterator
+
+import pytest
+
+from tests.docs.pages import ROOT
+
+LOGGER = re.compile(r"(?:^|\.)_?log(?:ger)?$", re.IGNORECASE)
+# Names that are built at run time, and what they can become.
+COMPUTED = {"f'handler.{name}'": ["handler.open_failed", "handler.close_failed"]}
+UNNAMED = "(no event name)"
+
+
+def error_events(source: str) -> Iterator[str]:
+    """Yield the event name of each call in *source* that may log at ERROR level or above."""
+    methods = {"error", "exception", "critical"}
+    if re.search(r"logging\.(ERROR|CRITICAL)", source):
+        methods |= {"log", "makeRecord"}
+    for function in ast.walk(ast.parse(source)):
+        if not isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef):
+            continue
+        for call in ast.walk(function):
+            match call:
+                case ast.Call(ast.Attribute(logger, method)) if method in methods:
+                    if LOGGER.search(ast.unparse(logger)):
+                        yield from event_names(call) or event_names_of_extra(call, function) or [UNNAMED]
+
+
+def event_names(code: ast.AST) -> list[str]:
+    names = []
+    for call in ast.walk(code):
+        match call:
+            case ast.Call(ast.Name("event"), [ast.Constant(str(name)), *_]):
+                names.append(name)
+            case ast.Call(ast.Name("event"), [computed, *_]):
+                names += COMPUTED.get(ast.unparse(computed), [ast.unparse(computed)])
+    return names
+
+
+def event_names_of_extra(call: ast.Call, function: ast.AST) -> list[str]:
+    """Return the names in whatever *function* assigns to the variable that *call* passes as `extra`."""
+    extra = [ast.unparse(keyword.value) for keyword in call.keywords if keyword.arg == "extra"]
+    assignments = [one for one in ast.walk(function) if isinstance(one, ast.Assign)]
+    return [name for one in assignments if ast.unparse(one.targets[0]) in extra for name in event_names(one)]
+
+
+def test_every_error_event_is_documented() -> None:
+    section = (ROOT / "docs/monitoring.md").read_text().split("### Log events")[1]
+    first_cells = re.findall(r"^\| (.+?) \|", section, re.MULTILINE)
+    documented = set(re.findall(r"`(.+?)`", " ".join(first_cells)))
+
+    sources = {str(path.relative_to(ROOT)): path.read_text() for path in (ROOT / "pydrm").rglob("*.py")}
+    logged = {name: path for path, source in sources.items() for name in error_events(source)}
+
+    assert {"node.failed", "resource.blocks", "cluster.problem", "process.exits"} <= logged.keys()
+    assert {name: path for name, path in logged.items() if name not in documented} == {}
+
+
+@pytest.mark.parametrize(
+    ("statements", "names"),
+    [
+        ("_log.error('text', extra=event('a.b', node=node))", ["a.b"]),
+        ("fields = event('a.b'); self.LOGGER.exception('text', extra=fields)", ["a.b"]),
+        ("level = logging.ERROR; logger.log(level, 'text', extra=event('a.b'))", ["a.b"]),
+        ("logger.critical('text')", [UNNAMED]),
+        ("logger.warning('text', extra=event('a.b')); parser.error('text')", []),
+    ],
+)
+def test_each_way_to_log_an_error_is_found(statements: str, names: list[str]) -> None:
+    assert list(error_events(f"def function(): {statements}")) == names
