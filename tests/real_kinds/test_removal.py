@@ -1,0 +1,122 @@
+"""
+A node's bookkeeping must not outlive its resource.
+
+Each test removes or moves some of several resources that share a host and a budget. The others must keep working, and
+the node must forget those that have left.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import gc
+from collections import deque
+from functools import partial
+from types import FunctionType, ModuleType
+
+from pydrm import DrmError
+from tests.real_kinds.app import register
+from tests.real_kinds.cluster import with_cluster
+from tests.real_kinds.link import Link
+
+KINDS = ["websocket", "http_stream", "http_poll", "webhook", "redis_stream", "redis_pubsub"]
+HOST = "127.0.0.1"
+
+# These tables forget when they reach a size, or at their next use.
+BOUNDED = {"Cooldowns._last", "Cooldowns._warned", "Paces._paces", "Widening._streaks"}
+BOUNDED |= {"ReconnectSpread._series", "ReportQueue._batch", "Tally._counts", "TimerQueue._heap"}
+
+
+@with_cluster
+async def test_node_forgets_resources_that_have_left(cluster):
+    (a, b), staying, leaving = await start(cluster)
+    await asyncio.gather(*map(use_everything, leaving))
+    names = [link.id for link in leaving] + [link.fields["url"].split("/")[2] for link in leaving]
+    names += [str(link.row["token"]) for link in leaving]
+    assert all(list(references(a._node.agent, [name])) for name in names)
+
+    await b.remove(*(link.id for link in leaving[::2]))
+    await b.uncordon("b")
+    for link in leaving[1::2]:
+        await b.move(link.id, "b")
+    await asyncio.sleep(70)
+
+    assert violations(staying + leaving) == []
+    assert "\n".join(references(a._node.agent, names)) == ""
+
+
+@with_cluster
+async def test_others_and_a_successor_work_after_a_removal(cluster):
+    (_, b), staying, leaving = await start(cluster)
+    await asyncio.gather(*(link.check_recovery() for link in staying + leaving))
+
+    await b.remove(*(link.id for link in leaving))
+    # Exactly enough for those that stay, so a permit that wasn't returned leaves one of them waiting.
+    await b.budgets.set(HOST, connections=len(staying), requests_per_second=100)
+    await asyncio.gather(*map(use_everything, staying))
+    await b.remove(*(link.id for link in staying))
+    for link in leaving:
+        link.has_replay, link._may_repeat = False, True  # its checkpoint was removed with it
+        await link.change()
+    await asyncio.gather(*(link.check_recovery() for link in leaving))
+
+    assert violations(staying + leaving) == []
+
+
+async def start(cluster):
+    staying, leaving = (
+        [Link(f"{role}_{kind}", kind, 0, force_closes=False) for kind in KINDS] for role in ("staying", "leaving")
+    )
+    apps = {link.id: link.app for link in staying + leaving}
+    # With large fencing tokens, no other number looks like one.
+    nodes = await cluster.start_pair(partial(register, apps), first_token="clock")
+    await nodes[1].budgets.set(HOST, connections=100, connects_per_second=100, requests_per_second=100)
+    await asyncio.gather(*(link.start(cluster, nodes) for link in staying + leaving))
+    return nodes, staying, leaving
+
+
+async def use_everything(link):
+    """Leave a trace in as many of the node's tables as possible, and check that the resource recovers each time."""
+    await link.check_recovery()
+    for status in (429, 500, 401):
+        link.server.next_status = status
+        await link.drop()
+        await link.check_recovery()
+    for action in (link.fail_hook, link.fail_callback, link.send, lambda: link._nodes[1].reconnect(link.id)):
+        with contextlib.suppress(DrmError):
+            await action()
+        await link.check_recovery()
+
+
+def violations(links):
+    return [f"{link.id}: {violation}" for link in links for violation in link.trace.violations]
+
+
+def references(root, names):
+    """Yield the paths from *root* to strings and numbers with one of *names*, except in the replicated state."""
+    seen, paths = {id(root)}, deque([(root, ())])
+    while paths:
+        one, path = paths.popleft()
+        if isinstance(one, str | int) and any(name in str(one) for name in names):
+            yield " > ".join([*path, str(one)])
+        elif is_followed(one):
+            for name, other in children(one):
+                if name not in BOUNDED and (isinstance(other, str | int) or id(other) not in seen):
+                    seen.add(id(other))
+                    paths.append((other, (*path, name) if name else path))
+
+
+def is_followed(one):
+    module = type(one).__module__
+    if module.startswith("pydrm."):
+        return not module.startswith(("pydrm.engine", "pydrm.core.state.state", "pydrm.system.log"))
+    return module in ("builtins", "collections", "functools") and not isinstance(one, type | ModuleType | FunctionType)
+
+
+def children(one):
+    kind = type(one)
+    if not kind.__module__.startswith("pydrm.") or isinstance(one, tuple):
+        return [("", other) for other in [*gc.get_referents(one), *(one if isinstance(one, dict) else ())]]
+    slots = [name for base in kind.__mro__ for name in vars(base).get("__slots__", ()) if name[:2] != "__"]
+    names = [*getattr(one, "__dict__", ()), *getattr(one, "__struct_fields__", ()), *slots]
+    return [(f"{kind.__name__}.{name}", getattr(one, name, None)) for name in names]
