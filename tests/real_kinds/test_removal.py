@@ -12,30 +12,34 @@ import contextlib
 import gc
 from collections import deque
 from functools import partial
-from types import FunctionType, ModuleType
+from types import BuiltinMethodType, FunctionType, ModuleType
 
-from pydrm import DrmError
-from tests.real_kinds.app import register
+from pydrm import DrmError, Resource, Temporary
+from tests.real_kinds.app import App, register
 from tests.real_kinds.cluster import with_cluster
 from tests.real_kinds.link import Link
+from tests.real_kinds.trace import Trace
 
 KINDS = ["websocket", "http_stream", "http_poll", "webhook", "redis_stream", "redis_pubsub"]
+CUSTOM = ["leaving_custom", "leaving_broken"]
 HOST = "127.0.0.1"
 
 # These tables forget when they reach a size, or at their next use.
 BOUNDED = {"Cooldowns._last", "Cooldowns._warned", "Paces._paces", "Widening._streaks"}
 BOUNDED |= {"ReconnectSpread._series", "ReportQueue._batch", "Tally._counts", "TimerQueue._heap"}
+BOUNDED |= {"MoveLog._quarantined", "Reporter._given_up"}
 
 
 @with_cluster
 async def test_node_forgets_resources_that_have_left(cluster):
     (a, b), staying, leaving = await start(cluster)
+    await b.add(*(Resource(id, kind="custom") for id in CUSTOM))
     await asyncio.gather(*map(use_everything, leaving))
-    names = [link.id for link in leaving] + [link.fields["url"].split("/")[2] for link in leaving]
+    names = [*CUSTOM, *(link.id for link in leaving)] + [link.fields["url"].split("/")[2] for link in leaving]
     names += [str(link.row["token"]) for link in leaving]
     assert all(list(references(a._node.agent, [name])) for name in names)
 
-    await b.remove(*(link.id for link in leaving[::2]))
+    await b.remove(*CUSTOM, *(link.id for link in leaving[::2]))
     await b.uncordon("b")
     for link in leaving[1::2]:
         await b.move(link.id, "b")
@@ -69,10 +73,21 @@ async def start(cluster):
     )
     apps = {link.id: link.app for link in staying + leaving}
     # With large fencing tokens, no other number looks like one.
-    nodes = await cluster.start_pair(partial(register, apps), first_token="clock")
+    nodes = await cluster.start_pair(partial(register_all, apps), first_token="clock")
     await nodes[1].budgets.set(HOST, connections=100, connects_per_second=100, requests_per_second=100)
     await asyncio.gather(*(link.start(cluster, nodes) for link in staying + leaving))
     return nodes, staying, leaving
+
+
+def register_all(apps, drm):
+    register(apps | {id: App(Trace(id), may_be_cancelled=True) for id in CUSTOM}, drm)
+
+    @drm.handler("custom")
+    async def custom(hold):
+        if "broken" in hold.resource.id:
+            raise Temporary("no such account")
+        hold.ready()
+        await asyncio.Future()
 
 
 async def use_everything(link):
@@ -110,12 +125,14 @@ def is_followed(one):
     module = type(one).__module__
     if module.startswith("pydrm."):
         return not module.startswith(("pydrm.engine", "pydrm.core.state.state", "pydrm.system.log"))
-    return module in ("builtins", "collections", "functools") and not isinstance(one, type | ModuleType | FunctionType)
+    return module in ("builtins", "collections", "functools") and not isinstance(
+        one, type | ModuleType | FunctionType | BuiltinMethodType
+    )
 
 
 def children(one):
     kind = type(one)
-    if not kind.__module__.startswith("pydrm.") or isinstance(one, tuple):
+    if not kind.__module__.startswith("pydrm.") or isinstance(one, tuple | dict):
         return [("", other) for other in [*gc.get_referents(one), *(one if isinstance(one, dict) else ())]]
     slots = [name for base in kind.__mro__ for name in vars(base).get("__slots__", ()) if name[:2] != "__"]
     names = [*getattr(one, "__dict__", ()), *getattr(one, "__struct_fields__", ()), *slots]
