@@ -8,6 +8,7 @@ arguments, so that a simulation run is reproducible from its seed.
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from typing import Protocol
 
@@ -50,3 +51,26 @@ class SystemClock:
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
+
+
+async def wait_for_wakeup(woken: asyncio.Event, timeout_s: float) -> bool:
+    """
+    Wait until *woken* is set, and set it after *timeout_s*, which may be inf. Return whether it was set in time.
+
+    Unlike `asyncio.timeout`, this doesn't cancel the task. In a process that has imported asyncio twice, no timeout
+    recognizes its cancellation, so a loop that waits with one would end silently.
+    """
+    is_in_time = True
+
+    def time_out() -> None:
+        nonlocal is_in_time
+        is_in_time = False
+        woken.set()
+
+    timer = asyncio.get_running_loop().call_later(timeout_s, time_out) if timeout_s < math.inf else None
+    try:
+        await woken.wait()
+    finally:
+        if timer is not None:
+            timer.cancel()
+    return is_in_time
