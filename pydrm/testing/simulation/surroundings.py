@@ -65,6 +65,7 @@ class Surroundings(Stage):
     # --- the third party ---------------------------------------------------------------------------------------------
 
     def third_party_refuses(self) -> None:
+        """Make `connect` raise `ConnectionRefusedError` until `third_party_works` is called."""
         self._record("the third party refuses connections")
         self.third_party.refuses = True
 
@@ -79,6 +80,7 @@ class Surroundings(Stage):
         self.third_party.late_s = seconds
 
     def third_party_works(self) -> None:
+        """Stop refusing, stalling and responding late."""
         self._record("the third party recovers")
         self.third_party.refuses = self.third_party.stalls = False
         self.third_party.late_s = 0.0

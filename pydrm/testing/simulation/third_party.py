@@ -80,6 +80,7 @@ class Connection:
         self._respond(ConnectionRefusedError(111, "the third party refused the connection"))
 
     def close(self) -> None:
+        """Close the connection, or abandon the attempt to open it."""
         if self._closed:
             return
         self._closed = True
