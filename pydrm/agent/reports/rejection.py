@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from pydrm.core.state.responses import Reason, Rejected
 from pydrm.errors import ClusterRefused, DrmError, Superseded, Unavailable
+from pydrm.text.wording import reworded
 
 
 def error_of(rejected: Rejected, *, request: str = "the request") -> DrmError:
     """Return the exception for *rejected*. *request* describes the request, in case its outcome is unknown."""
-    message = f"the cluster rejected the request: {rejected.detail or rejected.reason.value}"
+    message = f"the cluster rejected the request: {reworded(rejected.detail) or rejected.reason.value}"
     match rejected.reason:
         case Reason.SUPERSEDED:
             return Superseded(message, reason=rejected.reason.value)

@@ -1,0 +1,34 @@
+"""
+Rewords the few texts of the replicated state that use terms which the manual doesn't.
+
+Rejections and the reasons of deliveries are part of the state's digest, so `core` must produce them unchanged, and
+stored data contains them. They are reworded on their way to the user instead.
+"""
+
+from __future__ import annotations
+
+import re
+
+_STORED_UNKNOWN = "unknown: whoever tried it did not say what became of it"
+
+# Programs may test for the first word.
+UNKNOWN_RESULT = "unknown: the request may or may not have arrived"
+
+_FULL = re.compile(r"the ledger is full: \D+(\d+) (bytes|events|deliveries)\b.*")
+_LIMITS = {
+    "bytes": "the payloads would exceed {:,} bytes",
+    "events": "{:,} events are waiting for delivery",
+    "deliveries": "{:,} deliveries are waiting",
+}
+
+
+def reworded(stored: str) -> str:
+    """Return a rejection or a stored reason as users should see it. Any other text is returned unchanged."""
+    if full := _FULL.fullmatch(stored):
+        return "the event store is full: " + _LIMITS[full[2]].format(int(full[1]))
+    return stored.replace(_STORED_UNKNOWN, UNKNOWN_RESULT)
+
+
+def as_stored(reason: str) -> str:
+    """Return the *reason* of a delivery as every release stores it, because other nodes may compare it."""
+    return reason.replace(UNKNOWN_RESULT, _STORED_UNKNOWN)
