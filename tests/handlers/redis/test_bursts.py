@@ -1,0 +1,49 @@
+"""One channel's burst exceeds the output buffer of a real redis-server, which then closes that connection."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+from redis import Redis
+
+from pydrm import ChannelMessage, RedisPubsub
+from tests.servers import redis_server
+from tests.sources.build import manager
+from tests.waiting import until
+
+
+@pytest.mark.parametrize(("options", "expected"), [("", ["after"]), ("?client_name=ann", ["during", "after"])])
+def test_burst_spares_other_channels_only_on_its_own_connection(tmp_path: Path, options: str, expected: list[str]):
+    drm, received = manager(), []
+
+    @drm.on_message("bob")
+    async def on_message(message: ChannelMessage) -> None:
+        received.append(message.data)
+
+    async def scenario(url: str, redis: Redis) -> None:
+        def are_subscribed() -> bool:
+            return redis.pubsub_numsub("ann", "bob") == [(b"ann", 1), (b"bob", 1)]
+
+        async with drm:
+            await drm.add(
+                RedisPubsub("ann", url=url + options, channels="ann"),
+                RedisPubsub("bob", url=url, channels="bob", decode="text", on_message="bob"),
+            )
+            await until(lambda: [row["state"] for row in drm.resources()] == ["open", "open"])
+
+            # In a transaction, so that the node cannot read any of it in time.
+            burst = redis.pipeline()
+            for _ in range(200):
+                burst.publish("ann", "x" * 1000)
+            burst.publish("bob", "during").execute()
+            await until(are_subscribed)
+            redis.publish("bob", "after")
+            await until(lambda: "after" in received)
+
+    with redis_server(tmp_path) as server, Redis(port=server.port) as redis:
+        redis.config_set("client-output-buffer-limit", "pubsub 100kb 0 0")
+        asyncio.run(scenario(f"redis://127.0.0.1:{server.port}", redis))
+
+    assert received == expected
