@@ -25,6 +25,7 @@ from pydrm.handlers.http.response import RequestFailed
 from pydrm.handlers.webhook.poster import Post, Reply
 from pydrm.testing.simulation.order import Order
 from pydrm.testing.simulation.third_party import CallLater, Host, SimThirdParty, set_probe
+from pydrm.text.wording import reworded
 
 __all__ = ["SimPoster", "SimReceiver"]
 
@@ -56,7 +57,10 @@ class SimReceiver:
         fails: Records the event but responds with 500.
         silent: Does not respond.
         down: The webhooks whose requests get a 500.
+        rejects: The status with which the receiver of a webhook rejects every request, such as 301 or 410.
         discarded: The deliveries that the app has asked to discard.
+        replayed: How often the app has asked to replay each delivery, which lets it arrive again.
+        may_drop: Whether a full event store is expected. If not, no count excuses a missing event.
         warnings: The event store's warnings from all nodes; None if they aren't recorded.
         arrived: How many times each event arrived.
         violations: A description of each invariant violation.
@@ -75,7 +79,10 @@ class SimReceiver:
         self.fails = False
         self.silent = False
         self.down: set[str] = set()
+        self.rejects: dict[str, int] = {}
         self.discarded: set[Key] = set()
+        self.replayed: Counter[Key] = Counter()
+        self.may_drop = True
         self.warnings: list[str] | None = None
         self._accepted: set[Key] = set()
         self.arrived: Counter[Key] = Counter()
@@ -107,11 +114,11 @@ class SimReceiver:
         def arrive() -> None:
             self.arrived[key] += 1
             self._trace(f"{host.name} posts {key[1]} to {key[0]}")
-            if promise.once and self.arrived[key] > 1:
+            if promise.once and self.arrived[key] > 1 + self.replayed[key]:
                 self._violate(f"{key[1]} was posted to {key[0]} {self.arrived[key]} times")
             if self.silent:
                 return
-            status = 500 if self.fails or key[0] in self.down else 204
+            status = 500 if self.fails or key[0] in self.down else self.rejects.get(key[0], 204)
             if status == 204:
                 self._accepted.add(key)
                 self._order.accepted(*key)
@@ -136,12 +143,14 @@ class SimReceiver:
                 if delivery is None and key not in self._accepted and key not in self.discarded:
                     missing.setdefault(key[0], []).append(key[1])
                 if delivery is not None and not once and delivery.state.value == DeliveryState.DEAD.value:
-                    found.append(f"{key[1]} is a dead letter of {key[0]}: {delivery.reason}")
+                    found.append(f"{key[1]} is a dead letter of {key[0]}: {reworded(delivery.reason)}")
             found += filter(None, (self._unaccounted(state, webhook, lost) for webhook, lost in missing.items()))
         return found
 
     def _unaccounted(self, state: State, webhook: str, lost: list[str]) -> str:
         """Return a violation unless the *lost* events were counted and logged."""
+        if not self.may_drop:
+            return f"{webhook} has lost {len(lost)} events, although nothing may be dropped: {', '.join(lost)}"
         # A node may run a version that counts nothing.
         dropped = state.event_store.dropped(webhook) if hasattr(state.event_store, "dropped") else 0
         if len(lost) > dropped:
@@ -197,9 +206,10 @@ class SimPoster:
         receiver.sent(self.host, key, promise, response)
         try:
             async with asyncio.timeout(post.timeout_s):
-                return Reply(await replied)
+                status = await replied
         except TimeoutError:
             raise RequestFailed(f"no response within {post.timeout_s:g} s", sent=True) from None
+        return Reply(status, {"Location": "https://receiver.example/moved"} if 300 <= status < 400 else {})
 
     async def close(self) -> None:
         """Do nothing: there are no connections to close."""

@@ -1,15 +1,18 @@
 """
-An app that starts publishing while its cluster is still forming, into an event store with small limits.
+An app that starts publishing while its cluster is still forming.
 
 Some webhooks are configured, and a source lists the others. The app tells the receiver which webhooks each
 acknowledged event was meant for, and `SimReceiver.problems` checks that none is lost silently.
+
+With small limits, the event store drops events. It counts them by webhook, so a counted drop could excuse another loss.
+With the real limits it never fills up, and each event is accounted for by its id.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from random import Random
 from typing import Any
 from unittest import mock
@@ -39,6 +42,8 @@ _WEBHOOKS = sorted({id for ids in _TOPICS.values() for id in ids})
 _STORE_LIMITS = (("EVENTS_MAX", 12), ("DELIVERIES_MAX", 16), ("PAYLOADS_BYTES_MAX", 1000))
 _OTHER_LIMITS = {"DEAD_MAX": 5, "BACKLOG_MAX": 4, "PUBLISHED_MAX": 20}
 
+_REJECTIONS = (301, 307, 404, 410, 410, 500)
+
 _FORMING_S = 10.0
 
 
@@ -58,9 +63,13 @@ class _Hooks(SimListing):
 class Shop:
     """
     Pass `settings` and `set_up` to a cluster, and run it inside `running`. The other methods are actions of a profile.
+
+    Args:
+        may_drop: Whether to lower the limits of the event store.
     """
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, *, may_drop: bool = True) -> None:
+        self._may_drop = may_drop
         self._seed, self._random = seed, Random(seed + 4)
         self._hooks = _Hooks(lambda _: None, Random(seed + 5))
         self._hooks.late_s, self._hooks.failures = 2.0, self._random.choice([0, 0, 2])
@@ -77,16 +86,16 @@ class Shop:
     @contextmanager
     def running(self, cluster: SimulatedCluster) -> Iterator[None]:
         """
-        Lower the limits, and give the receiver the event store's warnings even if logging is disabled.
+        Set the limits, and give the receiver the event store's warnings even if logging is disabled.
 
         Publishing starts at once, but the block is entered only when the protocol is active. A cluster that loses a
         voter before then doesn't wait for the source's first list.
         """
         self._cluster = cluster
         warnings = cluster.receiver.warnings = []
+        cluster.receiver.may_drop = self._may_drop
         with (
-            mock.patch.multiple(events, **dict([_STORE_LIMITS[self._seed % 3], *_OTHER_LIMITS.items()])),  # type: ignore[call-overload]
-            mock.patch.object(event_store, "STEPS_MAX", 4),
+            self._small_store() if self._may_drop else nullcontext(),
             mock.patch.object(store_log.logger, "warning", lambda text, *values, **_: warnings.append(text % values)),
         ):
             while cluster.scheduler.now < _FORMING_S and all(state.first_lists is None for state in cluster._states()):
@@ -106,6 +115,29 @@ class Shop:
         id, down = self._random.choice(_WEBHOOKS), self._cluster.receiver.down
         down.add(id)
         self._cluster.scheduler.call_later(15 * self._random.random(), lambda: down.discard(id))
+
+    def receiver_rejects(self) -> None:
+        """Make one webhook's receiver fail, redirect or respond with 410, for a moment or for all retries."""
+        id, cluster = self._random.choice(_WEBHOOKS), self._cluster
+
+        def recover() -> None:
+            del cluster.receiver.rejects[id]
+
+        if id not in cluster.receiver.rejects:
+            status = cluster.receiver.rejects[id] = self._random.choice(_REJECTIONS)
+            cluster._record(f"the receiver of {id} responds with {status}")
+            cluster.scheduler.call_later(self._random.choice([1.0, 15.0]), recover)
+
+    def replay(self) -> None:
+        """Replay the dead letters of one webhook."""
+        id = self._random.choice(_WEBHOOKS)
+
+        async def request(manager: ResourceManager) -> None:
+            ids = [row.event_id for row in await manager.webhooks.failed(id)]
+            self._cluster.receiver.replayed.update((id, event) for event in ids)
+            await manager.webhooks.replay(id, event_ids=ids, timeout=5)
+
+        self._cluster._send(self._any_node(), f"replay at {id}", request)
 
     def pause_webhook(self) -> None:
         id, cluster = self._random.choice(_WEBHOOKS), self._cluster
@@ -129,6 +161,14 @@ class Shop:
             node = cluster.nodes[name]
             if (manager := node.manager) is not None and node.host.alive:
                 node.host.app.call_soon(self._serve_and_stop, node.host, manager, 3 * self._random.random())
+
+    @contextmanager
+    def _small_store(self) -> Iterator[None]:
+        with (
+            mock.patch.multiple(events, **dict([_STORE_LIMITS[self._seed % 3], *_OTHER_LIMITS.items()])),  # type: ignore[call-overload]
+            mock.patch.object(event_store, "STEPS_MAX", 4),
+        ):
+            yield
 
     def _serve_and_stop(self, host: SimHost, manager: ResourceManager, seconds: float) -> None:
         self._cluster._record(f"SIGTERM {host.name}")

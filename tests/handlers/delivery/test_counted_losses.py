@@ -1,0 +1,36 @@
+"""A closed connection counts exactly its undelivered messages, wherever they were waiting."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from tests.handlers.delivery.feed import Feed
+from tests.real_kinds.cluster import with_cluster
+
+
+@pytest.mark.parametrize(
+    ("kind", "fields"),
+    [("http_stream", {}), ("websocket", {}), ("websocket", {"intercept": "pass on"})],
+    ids=["a stream's unparsed events", "a websocket's buffer", "the interceptor's queue"],
+)
+@with_cluster
+async def test_messages_that_arrive_behind_a_stuck_callback_are_counted(cluster, kind, fields):
+    class WithInterceptor(Feed):
+        def _register(self, drm):
+            super()._register(drm)
+
+            @drm.on_message("pass on")
+            async def pass_on(message):
+                return False
+
+    feed = await WithInterceptor(cluster, kind).start(**fields)
+    feed.work = lambda message: asyncio.Event().wait()
+    await feed.send([0])
+    await feed.send(range(1, 10))
+
+    await feed.drm.pause("r")
+    await asyncio.sleep(5)
+
+    assert (feed.started, feed.handled, feed.dropped) == ([0], [], 10)

@@ -1,0 +1,54 @@
+"""An event that its receiver never accepts stays in the store, until a replay delivers it."""
+
+from __future__ import annotations
+
+import pytest
+
+from pydrm import Resource
+from pydrm.testing.simulation import SimulatedCluster
+
+pytestmark = pytest.mark.smoke
+
+
+@pytest.mark.parametrize(("status", "attempts"), [(500, 3), (404, 3), (301, 3), (307, 3), (410, 1)])
+def test_rejected_event_becomes_a_dead_letter_that_a_replay_delivers(status: int, attempts: int):
+    with SimulatedCluster(1, nodes=1) as cluster:
+        cluster.run(1.0)
+        webhook = cluster.webhook("hook", once=False).to_dict() | {"retry_schedule": [0.5, 0.5]}
+        cluster.add(Resource.from_dict(webhook), via="a")
+        cluster.receiver.rejects["hook"] = status
+        cluster.run(0.5)
+        state = cluster.nodes["a"].state
+        assert state is not None
+
+        cluster.publish("e1", via="a")
+        cluster.run(4.0)
+
+        assert (list(state.event_store.dead.values()), cluster.receiver.arrived["hook", "e1"]) == (
+            [("hook", *state.event_store.events)],
+            attempts,
+        )
+
+        cluster.receiver.rejects.clear()
+        cluster.resume_resource("hook", via="a")
+        cluster._send("a", "replay", lambda drm: drm.webhooks.replay("hook"))
+        cluster.run(2.0)
+
+        assert cluster.receiver.arrived["hook", "e1"] == attempts + 1
+        assert (list(state.event_store.deliveries()), cluster.verify()) == ([], [])
+
+
+@pytest.mark.parametrize("may_drop", [True, False])
+def test_counted_drop_excuses_a_missing_event_only_where_drops_are_expected(may_drop: bool, monkeypatch):
+    monkeypatch.setattr("pydrm.core.state.records.events.EVENTS_MAX", 1)
+    with SimulatedCluster(1, nodes=1) as cluster:
+        cluster.run(1.0)
+        cluster.add(cluster.webhook("hook", once=False), via="a")
+        cluster.receiver.rejects["hook"], cluster.receiver.may_drop = 500, may_drop
+
+        for id in ("e1", "e2"):
+            cluster.run(0.5)
+            cluster.publish(id, via="a")
+        cluster.run(0.5)
+
+        assert cluster.verify() == ([] if may_drop else ["hook has lost 1 events, although nothing may be dropped: e1"])
