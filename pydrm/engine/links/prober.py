@@ -7,14 +7,16 @@ A probe uses the same port and the same TLS as a link, but its connection closes
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 
 from pydrm.engine.links.channel import TlsFailed
+from pydrm.engine.links.dialler import CONNECT_TIMEOUT_S
 from pydrm.engine.links.frames import Frame, Probe, ProbeResponse, Rejection
 from pydrm.engine.links.link import Link
 from pydrm.engine.links.link_problems import printable
 from pydrm.engine.links.tls import Tls, TlsPolicy
 from pydrm.system.address import split_address
-from pydrm.system.dns import numeric_host, resolve
+from pydrm.system.dns import Address, numeric_host, resolve
 
 SILENT = "no response"
 
@@ -27,19 +29,34 @@ class Prober:
         self._policy = policy
 
     async def probe(self, address: str, probe: Probe, timeout_s: float) -> ProbeResponse | str:
-        """Return the response of the node at *address*, or why there is none: `SILENT` or an error message."""
+        """
+        Return the response of the node at *address*, or why there is none: `SILENT` or an error message.
+
+        If *address* is a name with several IP addresses, each but the last may add `CONNECT_TIMEOUT_S` to *timeout_s*.
+        """
+        deadline = asyncio.get_running_loop().time() + timeout_s
+        try:
+            async with asyncio.timeout_at(deadline) as timeout:
+                if not await self._policy.covers(address):
+                    return "it is not on loopback: set tls_cert, tls_key and tls_ca"
+                *others, last = await resolve(*split_address(address))
+                for other in others:
+                    deadline += CONNECT_TIMEOUT_S
+                    timeout.reschedule(deadline)
+                    with suppress(OSError):
+                        return await self._exchange(other, probe, CONNECT_TIMEOUT_S)
+                return await self._exchange(last, probe, None)
+        except (OSError, ValueError, OverflowError):
+            return SILENT
+
+    async def _exchange(self, to: Address, probe: Probe, connect_timeout_s: float | None) -> ProbeResponse | str:
+        """Raises OSError if there is no connection."""
         exchange = _Exchange(probe, self._tls)
         link = Link(exchange)
         try:
-            async with asyncio.timeout(timeout_s):
-                if not await self._policy.covers(address):
-                    return "it is not on loopback: set tls_cert, tls_key and tls_ca"
-                host, port = split_address(address)
-                found = await resolve(host, port)
-                await asyncio.get_running_loop().create_connection(lambda: link, numeric_host(found[0]), port)
-                return await exchange.result
-        except (OSError, ValueError, OverflowError):
-            return SILENT
+            async with asyncio.timeout(connect_timeout_s):
+                await asyncio.get_running_loop().create_connection(lambda: link, numeric_host(to), to[1][1])
+            return await exchange.result
         finally:
             link.abort()
 

@@ -11,6 +11,7 @@ from pydrm.core.decide.placement.isolation import VOTERS_WAIT_S, delays_failover
 from pydrm.core.state.records.nodes import NodeState, Role
 from pydrm.core.state.state import State
 from pydrm.engine import EngineStatus
+from pydrm.engine.links.link_problems import unreachable
 
 _VoterState = Literal["down", "stopping", "unreachable"]
 
@@ -97,11 +98,12 @@ def why_no_quorum(me: str, status: EngineStatus, peers: Collection[str], *, iden
     missing = {*(status.voters or peers)} - {me, *status.linked}
     is_lost = status.formed and missing and len(status.voters) - len(missing) < _needed(len(status.voters))
     if is_lost and not identical and not may_be_isolated:
-        causes = "; ".join([_unreachable(missing), *(problem.cause for problem in status.problems if problem.peer)])
+        of_links = (problem.cause for problem in status.problems if problem.peer)
+        causes = "; ".join([unreachable(missing, status.dial_failures), *of_links])
         remedy = "If the quorum is lost permanently, stop all nodes and run `pydrm recover DATA_DIR` on a voter"
         return [f"{causes}. {remedy}", *(str(problem) for problem in status.problems if not problem.peer)]
     if silent := missing - {problem.peer for problem in status.problems}:
-        return [_unreachable(silent), *problems]
+        return [unreachable(silent, status.dial_failures), *problems]
     if missing:
         return problems
     return ["no leader is elected" if status.formed else "the cluster is not formed yet", *problems]
@@ -133,10 +135,6 @@ def delayed_failovers(state: State, quorum: Quorum) -> list[str]:
         for name, why in quorum.unavailable.items()
         if why == "unreachable" and delays_failover(state, name)
     ]
-
-
-def _unreachable(names: Set[str]) -> str:
-    return f"{', '.join(sorted(names))} cannot be reached"
 
 
 def _needed(voters: int) -> int:

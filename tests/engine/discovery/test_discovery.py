@@ -50,6 +50,7 @@ class Replica:
         self.response: ProbeResponse | str = ProbeResponse(PEER)
         self.seconds, self.raft = 0.0, None
         self.probed: list[str] = []
+        self.dial_failures: dict[str, str] = {}
         self.expect, self.found, self.relink = Mock(), Mock(), Mock()
         self.binds: tuple[str, ...] = ()
         self.errors: list[BaseException] = []
@@ -359,6 +360,22 @@ async def test_commands_are_advised_only_without_a_sign_of_quorum(
     await replica.run(5)
 
     assert re.findall(r"`pydrm (\w+)", replica.discovery.problem(replica.seconds, has_quorum=False)) == advice
+
+
+@on_a_loop
+async def test_the_reason_for_a_missing_voter_is_shown_and_logged_once(caplog: pytest.LogCaptureFixture):
+    replica = Replica()
+    replica.response = SILENT
+    replica.join(SPEC, 1)
+    replica.members.hint((THIRD,), 2)
+
+    for reason in ("no route to host", "connection refused"):
+        replica.dial_failures = {"c": f"c at {THIRD.address}: {reason}"}
+        await replica.run(5)
+
+        assert f"(c at {THIRD.address}: {reason})." in replica.discovery.problem(replica.seconds, has_quorum=False)
+    [error] = [record.getMessage() for record in caplog.records if record.levelname == "ERROR"]
+    assert "no route to host" in error
 
 
 @on_a_loop
