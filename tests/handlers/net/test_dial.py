@@ -62,6 +62,21 @@ def test_unresponsive_address_gets_a_head_start_and_the_full_timeout() -> None:
         asyncio.run(scenario(port))
 
 
+@pytest.mark.parametrize("host", ["refuses,no route", "no route,refuses"])
+@pytest.mark.usefixtures("named")
+def test_a_refusal_is_reported_in_either_order(monkeypatch: pytest.MonkeyPatch, host: str) -> None:
+    """Only a refusal shows that the failure is the third party's. A host without IPv6 tries that family last."""
+
+    async def connect(guard: object, to: Any) -> None:
+        raise ConnectionRefusedError if to[1][0] == "refuses" else OSError("network is unreachable")
+
+    monkeypatch.setattr(dialling, "_connect", connect)
+    hold: Any = Guard()
+
+    with pytest.raises(ConnectionRefusedError):
+        asyncio.run(dial(hold, host, 80, timeout_s=600))
+
+
 @pytest.mark.linux
 @pytest.mark.usefixtures("named")
 def test_after_a_refusal_the_next_address_is_tried_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
