@@ -12,18 +12,20 @@ from tests.real_kinds.cluster import with_cluster
 
 @pytest.mark.parametrize(
     ("kind", "fields"),
-    [("http_stream", {}), ("websocket", {}), ("websocket", {"intercept": "pass on"})],
+    [("http_stream", {}), ("websocket", {}), ("websocket", {"on_connect": "intercept"})],
     ids=["a stream's unparsed events", "a websocket's buffer", "the interceptor's queue"],
 )
 @with_cluster
 async def test_messages_that_arrive_behind_a_stuck_callback_are_counted(cluster, kind, fields):
+    intercepted = []
+
     class WithInterceptor(Feed):
         def _register(self, drm):
             super()._register(drm)
 
-            @drm.on_message("pass on")
-            async def pass_on(message):
-                return False
+            @drm.on_connect
+            async def intercept(connect):
+                connect.intercept(intercepted.append)
 
     feed = await WithInterceptor(cluster, kind).start(**fields)
     feed.work = lambda message: asyncio.Event().wait()
@@ -34,3 +36,4 @@ async def test_messages_that_arrive_behind_a_stuck_callback_are_counted(cluster,
     await asyncio.sleep(5)
 
     assert (feed.started, feed.handled, feed.dropped) == ([0], [], 10)
+    assert intercepted == ([*range(10)] if fields else [])
