@@ -308,7 +308,8 @@ async def test_why_gives_the_redacted_reasons_of_the_first_skipped_entries() -> 
         return str(raised.value)
 
     async with synced("a") as (drm, table):
-        for url, padding in (("bob:hunter2@example.com/", ""), ("example.com/?key=hunter2", "é" * 100)):
+        urls = ("bob:hunter2@example.com/", "example.com/hunter2", "https://a/hunter2 ", "https://bob:hunter2/x@a")
+        for url, padding in (*((url, "") for url in urls), ("example.com/?key=hunter2", "é" * 100)):
             ids = [f"r{number}{padding}" for number in range(100)]
             table.set("a", *({"id": id, "kind": "webhook", "url": url, "topics": "t"} for id in ids))
             await refresh(drm)
