@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pydrm.handlers.http_poll.schedule import SLEW, due_after_s, fresh_s, next_due_s, phase_after_s
+from pydrm.handlers.http_poll.schedule import SLEW, due_after_s, fresh_s, next_due_s, phase_after_s, requested_delay_s
 
 pytestmark = pytest.mark.pure
 
@@ -106,5 +106,5 @@ def test_catching_up_takes_constant_time() -> None:
         ),
     ],
 )
-def test_freshness_lifetime(headers: dict[str, str], seconds: float) -> None:
-    assert fresh_s(headers) == seconds
+def test_freshness_lifetime_or_requested_delay(headers: dict[str, str], seconds: float) -> None:
+    assert max(fresh_s(headers), requested_delay_s(headers)) == seconds
