@@ -32,6 +32,7 @@ from pydrm import (
     ConfigurationError,
     DrmError,
     Message,
+    Permanent,
     ResourceManager,
     Unavailable,
     Websocket,
@@ -59,6 +60,8 @@ def prices() -> sqlite3.Connection:
 # If the database is locked or the event cannot be published, the price is retried instead of dropped.
 @drm.on_message("price", on_error="retry")
 async def on_price(message: Message) -> None:
+    if "price" not in message.data:
+        raise Permanent("no price")  # skips this message, which would otherwise be retried forever
     symbol, price = message.resource.id, message.data["price"]
     with closing(prices()) as database, database:
         # The fencing token rejects late writes from a previous holder that was frozen.

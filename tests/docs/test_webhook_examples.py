@@ -14,7 +14,7 @@ from unittest.mock import AsyncMock
 import pytest
 from aiohttp import web
 
-from pydrm import Message, Unavailable, Websocket, event_id
+from pydrm import Message, Permanent, Unavailable, Websocket, event_id
 from tests.docs.pages import blocks
 from tests.docs.test_recipes import recipe
 from tests.handlers.webhook.receiver import Receiver
@@ -73,6 +73,8 @@ def test_receiver_gets_a_price_with_its_symbol(monkeypatch, tmp_path, pydrm_mess
     async def scenario(drm, receiver):
         monkeypatch.setattr(Message, "publish", drm.publish)
         await drm.add(hook(receiver, topics="price.*", ordered=True))
+        with pytest.raises(Permanent):
+            await service.on_price(pydrm_message({"type": "heartbeat"}))
         for symbol in ("btc", "eth"):
             await service.on_price(pydrm_message({"price": 100}, id=symbol))
         await delivered(drm)
@@ -94,6 +96,8 @@ def test_fast_feed_loses_nothing(monkeypatch, fault):
         with contextlib.suppress(ConnectionError):
             for seq in numbers[int(request.query["after"] or 0) :]:
                 await socket.send_json({"seq": seq})
+                if seq == 200:
+                    await socket.send_json({"type": "heartbeat"})
         await socket.receive()
         return socket
 
