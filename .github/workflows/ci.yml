@@ -17,7 +17,22 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        environment: [quick, manifests, slow, pure, docs, simulation, acceptance, kubernetes, lowest, py312, py313, py314, py315]
+        environment:
+          - quick
+          - manifests
+          - slow
+          - pure
+          - plants
+          - docs
+          - sdks
+          - simulation
+          - acceptance
+          - kubernetes
+          - lowest
+          - py312
+          - py313
+          - py314
+          - py315-quick
     runs-on: ubuntu-latest
     # As root in Debian, .ci/run installs the servers for the tests. Tests of full disks and power cuts mount
     # loop devices, which needs a privileged container.
@@ -41,3 +56,18 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
       - run: bash .ci/run ${{ matrix.environment }}
+
+  macos:
+    runs-on: macos-latest
+    # pydrm has not run on a Mac yet, so a failure here is only reported.
+    continue-on-error: true
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.13"
+      - run: pip install tox && tox

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import sys
 from collections.abc import Callable
 from itertools import count
 from pathlib import Path
@@ -152,7 +153,8 @@ def test_a_copy_of_a_directory_is_another_directory(tmp_path: Path):
     copy = opened(LocalDisk(), tmp_path / "two")
 
     assert copy.identity.directory_id == original.identity.directory_id
-    assert copy.on_this_host != original.on_this_host
+    # Only on Linux does a directory have an identity. "" proves nothing.
+    assert copy.on_this_host != original.on_this_host or (copy.on_this_host == "" and sys.platform != "linux")
 
 
 # --- who is not let in -----------------------------------------------------------------------------------------------

@@ -118,6 +118,7 @@ def test_lock_is_released_when_the_disk_is_full(tmp_path: Path, monkeypatch: pyt
     LocalDisk().lock(tmp_path).release()
 
 
+@pytest.mark.linux  # other systems have no boot id, so no directory has an identity
 def test_directory_identity_is_stable(tmp_path: Path):
     """A process that has the lock of a directory with this name knows that the former holder is gone."""
     names = set()
@@ -346,7 +347,7 @@ def test_without_fdatasync_the_whole_file_is_synced(tmp_path: Path, monkeypatch:
     """macOS has no fdatasync."""
     file = LocalDisk().open(tmp_path / "journal")
     synced = []
-    monkeypatch.delattr(os, "fdatasync")
+    monkeypatch.delattr(os, "fdatasync", raising=False)
     monkeypatch.setattr(os, "fsync", synced.append)
 
     file.append(b"one")
