@@ -54,6 +54,28 @@ async def test_request_does_not_interrupt_an_early_close(request_name):
 
 
 @in_virtual_time
+async def test_late_renewal_does_not_interrupt_the_close_for_a_reconnect():
+    cluster = AgentCluster()
+    node = cluster.add_node("a")
+    node.actor.script = logged_runs(log := [], closes_in_s=0.8)
+    cluster.add("r")
+    await asyncio.sleep(1)
+    handle = node.agent.handle("r", cluster.claim("r").token)
+    node.lease.margin_s, node.lease.close_s = 1.0, 2.0
+    node.lease.close_at = asyncio.get_running_loop().time() + 1
+    node.lease.deadline = node.lease.close_at + 2
+
+    await asyncio.sleep(0.6)
+    handle.reconnect()
+    await asyncio.sleep(1)
+    assert log == ["begins", "closed"]
+
+    node.lease.deadline = node.lease.close_at = float("inf")
+    await until(lambda: handle.works)
+    assert log == ["begins", "closed", "begins"] and handle.errors is None
+
+
+@in_virtual_time
 async def test_close_that_hangs_is_interrupted_although_the_lease_is_renewed():
     node, _ = await start_near_expiry(logged_runs(log := [], closes_in_s=999))
 
