@@ -6,7 +6,7 @@ They are synchronous because the async fixtures of pytest-asyncio and anyio cann
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -27,15 +27,21 @@ def pydrm_hold() -> Callable[..., RecordedHold]:
 
         hold = pydrm_hold("account", kind="mine", url="...", token=7, checkpoint={"page": 3})
 
+    For a handler that calls `deliverer`, pass `callbacks=drm`, or functions by name, as in `callbacks={"save": save}`.
     Additional arguments become fields of the resource.
     """
-    from pydrm import Resource
+    from pydrm import Resource, ResourceManager
     from pydrm.testing.recorded import RecordedHold
 
     def make(
         id: str = "r1", *, token: int = 1, node: str = "a", checkpoint: Any = None, kind: str = "test", **fields: Any
     ) -> RecordedHold:
-        return RecordedHold(Resource(id, kind=kind, **fields), token=token, node=node, checkpoint=checkpoint)
+        # A resource may also have a field of that name.
+        given = fields.get("callbacks")
+        has_functions = isinstance(given, Mapping) and any(map(callable, given.values()))
+        callbacks = fields.pop("callbacks") if has_functions or isinstance(given, ResourceManager) else None
+        resource = Resource(id, kind=kind, **fields)
+        return RecordedHold(resource, token=token, node=node, checkpoint=checkpoint, callbacks=callbacks)
 
     return make
 

@@ -84,6 +84,24 @@ def handler(drm, code, cell, method=None):
     return {}
 
 
+def deliverer(on_error):
+    """A callback to which a function handler passes the same two messages in each run."""
+
+    def register(drm, code, cell):
+        async def run(hold):
+            cell.record_request()
+            deliver = hold.deliverer("code")
+            hold.ready()
+            await asyncio.gather(*map(deliver, (1, 2)))
+            await asyncio.Event().wait()
+
+        drm.on_message("code", on_error=on_error)(code)
+        drm.handler("custom", guarded=True)(run)
+        return {}
+
+    return register
+
+
 def hold_method(name):
     return lambda drm, code, cell: handler(drm, code, cell, name)
 
@@ -154,5 +172,7 @@ SITES = [
         Site("on_message+retry", kind, MESSAGE, named("on_message", field, on_error="retry"))
         for kind, field in CALLBACKS.items()
     ),
+    Site("on_message", "custom", MESSAGE, deliverer("skip")),
+    Site("on_message+retry", "custom", MESSAGE, deliverer("retry")),
     *(Site("server", kind, OPENING, server, ("",)) for kind in (*CALLBACKS, "webhook", "source.http")),
 ]
