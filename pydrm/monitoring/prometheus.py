@@ -52,6 +52,11 @@ def _node(reading: Reading) -> Iterator[Metric]:
     yield _gauge("pydrm_is_leader", "Whether this node is the Raft leader.", reading.is_leader)
     yield _gauge("pydrm_is_impaired", "Whether this node cannot open what works on other nodes.", reading.is_impaired)
     yield _gauges("pydrm_held_resources", "Resources held by this node.", "condition", reading.held)
+    yield _gauge(
+        "pydrm_left_running_resources",
+        "Resources whose exited handler left tasks or threads running on this node.",
+        reading.left_running,
+    )
     yield _counters("pydrm_moves", "Resources moved to this node from another node.", "reason", reading.moves)
     yield _counters("pydrm_reconnects", "Repeated attempts to open a resource.", "third_party", reading.reconnects)
     yield _counters("pydrm_refusals", "Responses that asked this node to back off.", "third_party", reading.rejections)

@@ -48,6 +48,7 @@ class Reading:
         is_leader, has_majority, has_lease, tolerated_voter_failures: As in `ResourceManager.status`.
         is_impaired: Whether the node cannot open resources that work on other nodes.
         held: The number of resources that the node holds, by condition.
+        left_running: The number of resources whose exited handlers have left tasks or threads running.
         moves: The number of resources moved to this node from another, by reason.
         reconnects, rejections: The numbers of reconnection attempts and of rate-limit responses, by third party.
         lost_messages: The number of messages that did not reach the app, by reason.
@@ -65,6 +66,7 @@ class Reading:
     is_impaired: bool
     tolerated_voter_failures: int
     held: Mapping[str, int]
+    left_running: int
     moves: Mapping[str, int]
     reconnects: Mapping[str, int]
     rejections: Mapping[str, int]

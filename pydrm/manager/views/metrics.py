@@ -46,6 +46,7 @@ def reading_of(config: Config, node: RunningNode | None, counts: Counts, *, now:
         held=held_counts(node.engine.state, node.name, node.agent.incarnation)
         if node is not None and has_lease
         else {},
+        left_running=node.agent.leftovers.resources if node is not None else 0,
         moves=node.supervisor.moves.taken.by_label() if node is not None else {},
         reconnects=node.agent.limiter.reconnects.by_label() if node is not None else {},
         rejections=node.agent.limiter.rate_limits.rejections.by_label() if node is not None else {},

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import subprocess
 import sys
 import threading
 
 import pytest
 
-from pydrm import Hold
+from pydrm import Hold, Resource, ResourceManager
 from pydrm.agent.handles import leftovers
+from pydrm.cli.main import main
+from pydrm.testing.ports import Ports
+from tests import waiting
 from tests.agent.agent_cluster import Actor, AgentCluster, run_scenario, until
 
 
@@ -91,6 +95,99 @@ def test_many_handlers_share_a_scan(monkeypatch: pytest.MonkeyPatch):
     run_scenario(scenario)
 
     assert 1 <= len(scans) <= 2
+
+
+def test_leftovers_are_shown_until_they_end(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch):
+    """Each task is replaced by one that it starts, as when an SDK reconnects."""
+    scans, scan = [], leftovers._scan
+    monkeypatch.setattr(leftovers, "_scan", lambda: scans.append(1) or scan())
+    ids, tasks = [f"r{number}" for number in range(40)], []
+    reconnect = asyncio.Event()
+
+    async def connect() -> None:
+        await reconnect.wait()
+        tasks.append(asyncio.create_task(read_feed()))
+
+    async def handler(hold: Hold) -> None:
+        hold.ready()
+        tasks.append(asyncio.create_task(connect()))
+        await asyncio.Event().wait()
+
+    async def scenario() -> None:
+        cluster, actor = AgentCluster(), Actor()
+        actor.script = handler
+        left = cluster.add_node("a", actor).agent.leftovers
+        for id in [*ids, "r0"]:
+            cluster.add(id)
+            await until(lambda id=id: cluster.is_open(id))
+            cluster.remove(id)
+            await asyncio.sleep(3)
+        assert left.resources == 40
+        assert ": r0 (the task test_" in left.problem
+        assert ".connect) and 35 more. Close the client in a finally block" in left.problem
+
+        scans.clear()
+        await asyncio.sleep(100)
+        assert (left.resources, len(scans)) == (40, 0)
+
+        reconnect.set()
+        await asyncio.sleep(100)
+        assert (left.resources, len(scans)) == (40, 1)
+        assert "r0 (the task read_feed)" in left.problem
+
+        for task in tasks:
+            task.cancel()
+        await asyncio.sleep(100)
+        assert (left.resources, left.problem, len(scans)) == (0, "", 2)
+        assert left._recheck_timer is None
+
+    run_scenario(scenario)
+
+    assert caplog.text.count("has exited but left") == 41
+
+
+def test_leftover_is_a_problem_and_a_gauge_but_the_node_stays_healthy(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(leftovers, "GRACE_S", 0.01)
+    monkeypatch.setattr(leftovers, "_RECHECK_S", 0.01)
+    ports = Ports()
+    admin = f"127.0.0.1:{ports.reserve()}"
+    drm = ResourceManager.load(cluster="test", node="a", admin=admin, lease_ttl=60, stall_timeout=60)
+    started, finish = threading.Event(), threading.Event()
+
+    def listen() -> None:
+        started.set()
+        finish.wait()
+
+    @drm.handler("sdk")
+    async def sdk(hold: Hold) -> None:
+        await asyncio.to_thread(listen)
+
+    async def observe() -> tuple[object, ...]:
+        probes = [(await drm.probes().answer(path)).status for path in ("/livez", "/readyz")]
+        return drm.status()["health"], probes, await asyncio.to_thread(main, ["status", "--admin", f"http://{admin}"])
+
+    async def gauge() -> list[str]:
+        return re.findall(r"^pydrm_left_running_resources (.*)", (await drm.probes().answer("/metrics")).body, re.M)
+
+    async def scenario() -> None:
+        async with drm:
+            before = await observe()
+            assert before[1:] == ([200, 200], 0)
+            try:
+                await drm.add(Resource("bot", kind="sdk"))
+                await waiting.until(started.is_set)
+                await drm.remove("bot")
+                await waiting.until(lambda: "bot (the to_thread call " in drm.status()["problem"])
+
+                assert await gauge() == ["1.0"]
+                assert await observe() == before
+            finally:
+                finish.set()
+            await waiting.until(lambda: "bot" not in drm.status()["problem"])
+            assert await gauge() == ["0.0"]
+
+    with ports:
+        asyncio.run(scenario())
 
 
 # Runs in a process of its own, because these libraries patch the standard library permanently.
