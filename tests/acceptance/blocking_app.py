@@ -16,7 +16,7 @@ def url_of(hold: BlockingHold) -> str:
 
 def set_up(drm: ResourceManager) -> None:
     port = int(os.environ["SDK_PORT"])
-    _, block = [block for block in blocks("python") if block.page == "docs/wrap-an-sdk.md"]
+    [block] = [one for one in blocks("python") if one.page == "docs/wrap-an-sdk.md" and "def ticks" in one.code]
     names = {"drm": drm, "store": lambda tick, token: None, "url_of": url_of}
     exec(block.code.replace("[443]", f"[{port}]").replace('hold.resource["url"]', "url_of(hold)"), names)
     drm.handler("unguarded", names["ticks"])

@@ -21,7 +21,7 @@ from tests.docs.pages import blocks
 
 def register_documented(drm: ResourceManager, port: int, store: Any) -> Any:
     """Run the code of the page, with *port* in place of 443, and return its handler."""
-    block, _ = [block for block in blocks("python") if block.page == "docs/wrap-an-sdk.md"]
+    [block] = [one for one in blocks("python") if one.page == "docs/wrap-an-sdk.md" and "def prices" in one.code]
     names = {"drm": drm, "store": store}
     exec(block.code.replace("[443]", f"[{port}]"), names)
     return names["prices"]
