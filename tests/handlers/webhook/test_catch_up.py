@@ -9,10 +9,12 @@ import pytest
 from aiohttp import web
 
 from pydrm import Temporary, Webhook
+from pydrm.agent.events.deliveries import DeliveryAccess
 from pydrm.agent.handles.failure import FailedAttempt
 from pydrm.handlers.webhook.schedule import CatchUp
 from tests.handlers.test_partial_failures import run
 from tests.handlers.webhook.test_kind import SECRET, dead, deliveries
+from tests.real_kinds.cluster import with_cluster
 
 
 class Receiver:
@@ -77,6 +79,91 @@ def test_rejected_events_get_one_early_attempt_and_keep_their_schedule():
     run(scenario, receiver.respond)
 
 
+@pytest.mark.parametrize("status", [None, 404, 429, 500, 502])
+def test_no_event_is_left_after_an_unsteady_recovery(status):
+    """Every third event is rejected twice more."""
+    receiver, ids = Receiver(500), [f"e{number}" for number in range(6)]
+    rejections = Counter()
+
+    async def respond(request):
+        if rejections[id := request.headers["webhook-id"]] > 0:
+            rejections[id] -= 1
+            return await Receiver(status).respond(request)
+        return await receiver.respond(request)
+
+    async def scenario(drm, url):
+        await drm.add(hook(url, retry_schedule=["1h"]))
+        await publish(drm, *ids)
+
+        receiver.status = 200
+        rejections.update(ids[::3] * 2)
+        await publish(drm, *(f"new{number}" for number in range(8)))
+
+        assert (deliveries(drm), rejections.total()) == ([], 0)
+
+    run(scenario, respond)
+
+
+def test_event_whose_failure_is_being_committed_follows_a_concurrent_success(monkeypatch):
+    receiver, settle = Receiver(502), DeliveryAccess.settle
+
+    async def settle_slowly(*arguments, **options):
+        await asyncio.sleep(10)
+        await settle(*arguments, **options)
+
+    async def respond(request):
+        if request.headers["webhook-id"] == "e2":
+            await asyncio.sleep(0.5)
+            receiver.status = 200
+        return await receiver.respond(request)
+
+    async def scenario(drm, url):
+        await drm.add(hook(url, retry_schedule=["1h"]))
+        await asyncio.gather(*(drm.publish("orders", 1, event_id=id) for id in ("e1", "e2")))
+        await asyncio.sleep(25)
+
+        assert (receiver.requests, deliveries(drm)) == ({"e1": 2, "e2": 1}, [])
+
+    monkeypatch.setattr(DeliveryAccess, "settle", settle_slowly)
+    run(scenario, respond)
+
+
+@with_cluster
+async def test_new_holder_finishes_catching_up(cluster):
+    """The last request of the previous holder succeeded, so its checkpoint shows no outage."""
+    receiver = Receiver(500)
+    a, b = await cluster.start_pair(lambda drm: None)
+    await b.add(hook(f"http://{await cluster.serve_http(receiver.respond)}/", retry_schedule=["1h"]))
+    await publish(b, "e1")
+    receiver.status = 200
+    await publish(b, "e2")
+
+    await b.uncordon("b")
+    await a.stop()
+    await asyncio.sleep(3)
+    assert receiver.requests == {"e1": 1, "e2": 1}
+
+    await publish(b, "e3")
+    assert deliveries(b) == []
+
+
+def test_quiet_webhook_keeps_its_schedule_after_a_failed_early_attempt():
+    requests = []
+
+    async def respond(request):
+        requests.append(id := request.headers["webhook-id"])
+        return web.Response(status=502 if id == "e1" else 200)
+
+    async def scenario(drm, url):
+        await drm.add(hook(url, retry_schedule=["1h"]))
+        await publish(drm, "e1", "e2")
+        await asyncio.sleep(90)
+
+        assert requests == ["e1", "e2", "e1"]
+
+    run(scenario, respond)
+
+
 def test_delay_of_a_hook_holds_up_no_other_webhook_of_the_host():
     receiver = Receiver(200)
 
@@ -114,19 +201,62 @@ def test_brief_failure_counts_in_the_fill_level_only_if_the_receiver_has_worked(
     run(scenario, receiver.respond)
 
 
+def failure(status):
+    return FailedAttempt("", status, reached=True, retry_after_s=0.0 if status in (429, 502) else None)
+
+
 def test_single_rejection_is_no_outage():
     catch_up = CatchUp()
 
-    catch_up.failed(1, FailedAttempt("", 500, reached=True), was_sent=True, was_early=False)
+    catch_up.failed(1, failure(500), 0.0, was_sent=True, was_early=False)
 
-    assert catch_up.succeeded() == []
+    assert catch_up.succeeded(9, 1.0, had_failed=False) == {}
+
+
+def test_single_rate_limit_is_an_outage():
+    catch_up = CatchUp()
+
+    catch_up.failed(1, failure(429), 0.0, was_sent=True, was_early=False)
+
+    assert catch_up.succeeded(9, 1.0, had_failed=False) == {1: 1.0}
 
 
 def test_early_attempt_that_sent_nothing_is_not_used_up():
     """The receiver went down again while its events were catching up."""
     catch_up = CatchUp()
 
-    catch_up.failed(1, FailedAttempt(""), was_sent=False, was_early=True)
-    catch_up.failed(2, FailedAttempt(""), was_sent=True, was_early=True)
+    catch_up.failed(1, FailedAttempt(""), 0.0, was_sent=False, was_early=True)
+    catch_up.failed(2, FailedAttempt(""), 0.0, was_sent=True, was_early=True)
 
-    assert catch_up.succeeded() == [1]
+    assert catch_up.succeeded(9, 1.0, had_failed=False) == {1: 1.0}
+
+
+@pytest.mark.parametrize("status", [429, 502])
+def test_early_attempt_is_repeated_five_times_per_scheduled_one(status):
+    catch_up, delays = CatchUp(), []
+
+    for was_early in (False, *[True] * 6, False, True):
+        catch_up.failed(1, failure(status), 0.0, was_sent=True, was_early=was_early)
+        delays.append(catch_up.succeeded(9, 0.0, had_failed=False).get(1))
+
+    assert delays == [0, 2, 5, 15, 30, 45, None, 0, 2]
+
+
+@pytest.mark.parametrize(("failed_at", "expected"), [(50.0, {1: 52.0}), (70.0, {})])
+def test_early_attempt_is_repeated_if_another_event_has_just_recovered(failed_at, expected):
+    catch_up = CatchUp()
+    catch_up.succeeded(8, 0.0, had_failed=True)
+
+    catch_up.failed(1, failure(500), failed_at, was_sent=True, was_early=True)
+
+    assert catch_up.succeeded(9, 200.0, had_failed=False) == expected
+
+
+def test_early_attempt_is_repeated_once_another_event_recovers():
+    catch_up = CatchUp()
+    catch_up.failed(1, failure(500), 0.0, was_sent=True, was_early=True)
+    catch_up.failed(2, failure(500), 0.0, was_sent=True, was_early=True)
+    catch_up.forget(2)
+
+    assert catch_up.succeeded(8, 1.0, had_failed=False) == {}
+    assert catch_up.succeeded(9, 1.0, had_failed=True) == {1: 2.0}
