@@ -1,7 +1,7 @@
 """
 One customer's trouble reaches no other customer: theirs keep their connections, are on time, and have a true status.
 
-Virtual time doesn't show the CPU time that a trouble costs; `benchmarks/bystander.py` measures that.
+Virtual time doesn't show blocking. `test_real_time.py` checks that, and `benchmarks/bystander.py` measures it.
 """
 
 from __future__ import annotations

@@ -140,14 +140,17 @@ class World:
         host = VirtualHost(self.cluster.clock, name)
         directory = self.cluster.cleanups.enter_context(tempfile.TemporaryDirectory())
         drm = ResourceManager(cluster="test", node=name, bind=peers[name], peers=peers, data_dir=directory, host=host)
+        self._register(drm)
+        await drm.start()
+        return drm
+
+    def _register(self, drm):
         drm.handler("custom", self._custom, guarded=True)
         drm.on_message("def")(self._record)
         drm.on_message("async")(self._record_async)
         drm.on_message("ann")(self._when_troubled(self.trouble.callback))
         drm.on_connect("ann")(self._when_troubled(self.trouble.hook))
         drm.on_request("ann")(self._when_troubled(self.trouble.hook))
-        await drm.start()
-        return drm
 
     async def _stop(self):
         self._is_troubled, self.provider.respond = False, Provider.serve
