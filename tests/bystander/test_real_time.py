@@ -22,7 +22,7 @@ import redis.asyncio
 from pydrm import ResourceManager
 from pydrm.system.clock import SystemClock
 from pydrm.testing.ports import Ports
-from tests.bystander.provider import Provider, kind_of
+from tests.bystander.provider import kind_of
 from tests.bystander.troubles import hang
 from tests.bystander.world import CALLBACK_KINDS, KINDS, Trouble, World
 from tests.real_kinds.cluster import Cluster
