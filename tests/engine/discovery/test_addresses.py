@@ -49,9 +49,11 @@ async def test_own_name_at_a_loopback_address_means_this_replica():
     assert await found.listed() == ((f"{V4}:7001", "192.0.2.2:7001"), (), "")
 
 
+@pytest.mark.parametrize("step", [1, -1])
 @on_a_loop
-async def test_a_replica_does_not_listen_on_loopback_while_other_names_are_missing():
-    found = resolving({"app1": ["127.0.1.1"], "app2": socket.gaierror(socket.EAI_NONAME, "unknown")})
+async def test_a_replica_does_not_listen_on_loopback_while_other_names_are_missing(step: int):
+    records = [("app1", ["127.0.1.1"]), ("app2", socket.gaierror(socket.EAI_NONAME, "unknown"))]
+    found = resolving(dict(records[::step]))
 
     assert await found.own() is None
     assert "no address for app2:7001" in found.problem
