@@ -231,6 +231,15 @@ def test_early_attempt_that_sent_nothing_is_not_used_up():
     assert catch_up.succeeded(9, 1.0, had_failed=False) == {1: 1.0}
 
 
+def test_event_that_reconnect_tried_during_the_outage_follows_the_first_success():
+    catch_up = CatchUp()
+
+    for was_early in (False, False, True):
+        catch_up.failed(1, failure(500), 0.0, was_sent=True, was_early=was_early)
+
+    assert catch_up.succeeded(9, 1.0, had_failed=False) == {1: 1.0}
+
+
 @pytest.mark.parametrize("status", [429, 502])
 def test_early_attempt_is_repeated_five_times_per_scheduled_one(status):
     catch_up, delays = CatchUp(), []
