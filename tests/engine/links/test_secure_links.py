@@ -347,7 +347,8 @@ async def test_a_link_ends_when_a_certificate_that_it_was_made_with_has_expired(
 @on_a_loop
 async def test_frames_arrive_in_the_order_in_which_they_were_sent(addresses: Addresses, certificates: Certificates):
     """Covers small, large and maximum-size frames, in bursts that exceed the socket buffers."""
-    a, b = secured("a", addresses, certificates, "ab"), secured("b", addresses, certificates, "ab")
+    # Only a dials. Otherwise its connection may replace that of b after the frames were sent, which loses them.
+    a, b = secured("a", addresses, certificates, "ab"), secured("b", addresses, certificates, "")
     sent = [Forward(bytes(number * 7919 % 60_000)) for number in range(500)]
     sent.append(Forward(bytes(8 * 1024 * 1024 - 100)))
     async with running(a, b):
