@@ -95,6 +95,7 @@ FAILING = {
     "stream's callback raises": ("app", 0, stream("retry: 9000\ndata: bad\n\n")),
     "undecodable": ("unknown", 0, socket("{", every_s=10, decode="json")),
     "on_change raises": ("app", 0, poll("bad")),
+    "on_change raises Permanent": ("app", 0, poll("skip")),
     "later page fails": ("third_party", 0, poll("good", next_request="next")),
     "locked account": ("third_party", 0, poll("good", on_request="locked")),
     "dropped at once": ("third_party", 1, socket("hello", lasts_s=1.5, code=1011)),
@@ -112,7 +113,7 @@ WORKING = {
     "one bad message": socket("bad"),
     "some bad messages": socket("bad", "bad", "good", every_s=10),
     "skipped messages": socket("skip", every_s=10),
-    "skipped responses": poll("skip"),
+    "skipped responses": poll("skip", on_change="retried"),
     "slow callback": socket("slow", every_s=115),
     "empty frames": socket("", " ", every_s=10, decode="json"),
     "empty events": stream("event: KEEP-ALIVE\ndata:\n\n" * 3, lasts_s=60, decode="json"),
@@ -149,6 +150,10 @@ def register(calls, drm):
                 raise Reconnect("login failed", origin="third_party")
             case "reconnect":
                 message.reconnect()
+
+    @drm.on_message(on_error="retry")
+    async def retried(message):
+        await store(message)
 
     @drm.on_message
     async def count(response):
