@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import socket
 from collections import Counter
 from unittest import mock
@@ -13,19 +14,21 @@ import pytest
 from aiohttp import web
 from websockets.frames import Frame, Opcode
 
-from pydrm import Fenced, Resource, Unavailable
+from pydrm import Fenced, Permanent, Resource, Unavailable
 from pydrm.admin import AdminServer, connections
 from pydrm.agent.events import deliveries
 from pydrm.agent.pacing.scheduler import HandleScheduler
 from pydrm.core.state.responses import Done, Reason, Rejected
+from pydrm.handlers.redis import hub
 from pydrm.handlers.webhook import attempts
 from pydrm.handlers.websocket.transports.connection import AHEAD_BYTES_MAX, ReceiveBuffer
+from pydrm.system import log
 from pydrm.system.dns import Resolver
 from pydrm.system.file_limit import file_limit
 from pydrm.system.threads import Pool
 from pydrm.testing.simulation.publishing import SECRET
 from tests.real_kinds.cluster import with_cluster
-from tests.waiting import until
+from tests.waiting import until, wait_until
 
 each_ending = pytest.mark.parametrize("ending", ["returns", "raises", "hangs"])
 
@@ -314,6 +317,74 @@ async def test_queue_of_a_connection(cluster, ending, when_full):
         await asyncio.sleep(0.5)
 
     assert handled == list(range(20))
+
+
+@pytest.mark.parametrize("when_full", ["wait", "drop_oldest", "disconnect"])
+@pytest.mark.parametrize("error", [None, ValueError, Permanent])
+@with_cluster
+async def test_size_of_a_batch(cluster, error, when_full):
+    """Each burst starts with a full batch, although an error has halved the size during the burst before."""
+    calls = []
+
+    async def store(messages):
+        calls.append([int(message.data) for message in messages])
+        if error and len(calls) == 1:
+            raise error("failed")
+
+    def register(drm):
+        drm.on_message("app", on_error="retry", batch=4)(store)
+
+    server = await open_websocket(cluster, register, queue=4, when_full=when_full)
+    await asyncio.sleep(0.5)
+
+    for first in range(0, 20, 4):
+        burst = list(range(first, first + 4))
+        calls.clear()
+        for number in burst:
+            await server.send_str(str(number))
+        await asyncio.sleep(3)
+
+        assert calls == ([burst, burst[:2], burst[2:]] if error else [burst])
+
+
+@pytest.mark.parametrize("ending", ["delivered", "dropped"])
+@with_cluster
+async def test_bytes_of_a_stretched_queue(cluster, ending, monkeypatch):
+    """The queue never gets empty, which would reset its count."""
+    monkeypatch.setattr(hub, "STRETCHED_BYTES_MAX", 50_000)
+    message = hub.PublishedMessage(b"news", b"", bytes(10_000))
+    queue = hub.ChannelSubscription((), 2)
+    for _ in range(2):
+        queue.put(message)
+    await queue.free_space(mock.Mock(awaits_turn=True))
+    for _ in range(3):
+        queue.put(message)
+
+    for _ in range(20):
+        if ending == "delivered":
+            await queue.next()
+        queue.put(message)
+
+    assert queue.queued == 5
+    assert queue.overrun == (20 if ending == "dropped" else 0)
+
+
+@pytest.mark.parametrize("error", [None, ValueError])
+def test_queue_of_log_records(error, monkeypatch):
+    monkeypatch.setattr(log, "RECORDS_MAX", 2)
+    handle = mock.Mock(side_effect=error)
+    logger = log.get_logger("pydrm.test.allowances")
+    monkeypatch.setattr(logger, "handlers", [mock.Mock(level=logging.NOTSET, handle=handle)])
+
+    log.begin_queueing()
+    try:
+        for number in range(10):
+            logger.error("record %d", number)
+            wait_until(lambda number=number: handle.call_count > number)
+    finally:
+        log.end_queueing()
+
+    assert [call.args[0].args for call in handle.call_args_list] == [(number,) for number in range(10)]
 
 
 async def open_websocket(cluster, register, **fields):
