@@ -8,9 +8,9 @@ guess only delays a recovery, or costs requests during an outage.
 A poll with a short interval starts as a long poll. After that:
 
     the server                                  so the poll is
-    held the request, and then succeeded        a long poll
-    said at once that nothing has changed       ordinary
-    had news at once, several times in a row    ordinary
+    succeeded after a long wait                 a long poll
+    soon said that nothing has changed          ordinary
+    soon had news, several times in a row       ordinary
     held a retry, and then failed again         ordinary, unless its interval is tiny
 """
 
@@ -20,6 +20,9 @@ import attrs
 
 # A request that lasts this long, and longer than the interval, was held by the server.
 HELD_S = 2.0
+# A success must take this long to prove a long poll, because an ordinary server may need a few seconds too. A long poll
+# with a shorter wait loses little by counting as ordinary: its probe has a result within that wait.
+LONG_WAIT_S = 6.0
 
 SHORT_INTERVAL_S = 5.0
 TINY_INTERVAL_S = 1.0
@@ -42,7 +45,7 @@ class LongPollGuess:
 
     def succeeded(self, took_s: float, *, changed: bool) -> None:
         """Record a usable response that arrived after *took_s* seconds."""
-        if self._was_held(took_s):
+        if took_s >= max(LONG_WAIT_S, self._interval_s):
             self.is_long_poll = True
             self._prompt_news = 0
         elif not changed:
@@ -55,8 +58,6 @@ class LongPollGuess:
 
     def failed_again(self, took_s: float) -> None:
         """Record that a retry has failed after *took_s* seconds."""
-        if self._was_held(took_s) and self._interval_s >= TINY_INTERVAL_S:
+        was_held = took_s >= max(HELD_S, self._interval_s)
+        if was_held and self._interval_s >= TINY_INTERVAL_S:
             self.is_long_poll = False
-
-    def _was_held(self, took_s: float) -> bool:
-        return took_s >= max(HELD_S, self._interval_s)

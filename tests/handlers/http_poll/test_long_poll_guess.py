@@ -8,6 +8,8 @@ OUTCOMES = {
     "held": lambda guess: guess.succeeded(25, changed=False),
     "news": lambda guess: guess.succeeded(0.5, changed=True),
     "unchanged": lambda guess: guess.succeeded(0.5, changed=False),
+    "slow": lambda guess: guess.succeeded(4, changed=False),
+    "slow-error": lambda guess: guess.failed_again(4),
     "error": lambda guess: guess.failed_again(0.5),
     "timeout": lambda guess: guess.failed_again(30),
 }
@@ -25,7 +27,9 @@ OUTCOMES = {
         (1, "held news news news", False),
         (0.1, "news " * 19, True),
         (0.1, "news " * 20, False),
+        (0.1, "slow", False),
         (1, "error", True),
+        (1, "slow-error", False),
         (1, "timeout", False),
         (0.1, "timeout", True),
     ],

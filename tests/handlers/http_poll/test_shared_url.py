@@ -189,6 +189,21 @@ async def test_ordinary_polls_only_send_probes_in_an_outage_and_show_it(cluster,
     assert all(row["failing_since"] and "other polls" not in row["detail"] for row in drm.resources())
 
 
+@pytest.mark.parametrize("fault_s", [3, 100])
+@with_cluster
+async def test_frequent_polls_of_a_slow_server_only_send_probes_in_an_outage(cluster, fault_s):
+    """Like those of long polls, their requests last longer than their interval."""
+    provider = Provider(2.5)
+    await provider.start(cluster, interval=2)
+    await asyncio.sleep(15)
+    provider.requests.clear()
+
+    provider.faults = dict.fromkeys(CUSTOMERS, fault_s)
+    await provider.outage(60)
+
+    assert 1 <= provider.requests.total() <= 10
+
+
 @with_cluster
 async def test_long_polls_resume_within_seconds_once_their_server_accepts_connections(cluster):
     provider = Provider(25)
