@@ -174,6 +174,36 @@ def test_telegram_conflict_is_retried_with_backoff(client):
     run(scenario, client)
 
 
+@pytest.mark.parametrize(("status", "origin"), [(500, "third_party"), (502, "third_party"), (None, "unknown")])
+def test_aiogram_keeps_trying_in_a_long_outage(status, origin):
+    async def scenario(bots):
+        await start_with(bots, bots.vendor.fail(status), is_running=True)
+        await asyncio.sleep(100)
+
+        bots.vendor.requests.clear()
+        await asyncio.sleep(30)
+        assert len(bots.vendor.requests) in (5, 6)
+        assert (bots.row()["state"], bots.row()["origin"]) == ("retrying", origin)
+
+        await bots.vendor.recover()
+        await bots.verify()
+
+    run(scenario, "aiogram")
+
+
+def test_aiogram_moves_away_from_a_node_that_gets_no_response():
+    async def scenario(bots):
+        await start_with(bots, bots.vendor.fail(None), is_running=True, on_two_nodes=True)
+        await bots.drm.uncordon("b")
+
+        await bots.until(lambda: bots.row()["holder"] == "b")
+
+        await bots.vendor.recover()
+        await bots.verify()
+
+    run(scenario, "aiogram")
+
+
 def test_aiogram_skips_an_update_whose_listener_raises(monkeypatch):
     import aiogram
 
