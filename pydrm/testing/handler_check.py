@@ -5,11 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-from pydrm.errors import ConfigurationError
 from pydrm.manager.manager import ResourceManager
-from pydrm.testing.simulation.faults import adds_resources, live
+from pydrm.testing.simulation.faults import live
 from pydrm.testing.simulation.host import SimHost
-from pydrm.testing.simulation.profiles import PROFILES
 
 __all__ = ["check_handler"]
 
@@ -42,10 +40,8 @@ def check_handler(
     Raises:
         AssertionError: An invariant was violated, such as "one holder". The message includes the violation and seed.
             Also raised if no seed ran the handler.
-        ConfigurationError: The profile brings its own kinds, so it would never run the handler.
+        ConfigurationError: The profile brings its own app, so it would never call *set_up*.
     """
-    if not adds_resources(PROFILES[profile]):
-        raise ConfigurationError(f"the profile {profile} never runs your handler; use another, such as everything")
     why_untested = "seeds is empty"
     for seed in seeds:
         life = live(seed, nodes=nodes, profile=profile, seconds=seconds, set_up=set_up, kind=kind, fields=fields)

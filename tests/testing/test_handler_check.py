@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pydrm import ConfigurationError, InvalidResource
+from pydrm import InvalidResource, Resource
 from pydrm.testing import check_handler, simulate
 
 pytestmark = [pytest.mark.pure, pytest.mark.slow]
@@ -103,10 +103,31 @@ def test_handler_on_some_nodes_or_in_some_seeds_is_enough(registers):
     assert remaining == []
 
 
-@pytest.mark.parametrize("profile", ["webhooks", "sources", "old_lists", "releases", "dead_letters"])
-def test_profile_with_its_own_kinds_is_rejected(profile):
-    with pytest.raises(ConfigurationError, match=f"{profile} never runs your handler"):
-        check_handler(set_up, "feed", profile=profile)
+@pytest.mark.parametrize("profile", ["webhooks", "sources"])
+def test_profile_with_other_kinds_fails(profile):
+    with pytest.raises(AssertionError, match="the profile adds no resources of this kind"):
+        check_handler(set_up, "feed", **SHORT | {"profile": profile})
+
+
+def test_hook_of_webhooks_is_checked():
+    attempts = []
+
+    async def record(attempt):
+        attempts.append(attempt)
+
+    check_handler(lambda drm, host: drm.on_attempt(record), "webhook", **SHORT | {"profile": "webhooks"})
+
+    assert attempts
+
+
+def test_resources_that_the_app_adds_count_for_their_kind():
+    def adding(drm, host):
+        set_up(drm, host)
+        host.app.call_later(2, lambda: host.app.create_task(drm.add(Resource("own", kind="feed", **URL))))
+
+    check_handler(adding, "feed", **SHORT)
+    with pytest.raises(AssertionError, match="no seed ran the handler"):
+        check_handler(adding, "strict", **SHORT)
 
 
 APP = ["--app", f"{__name__}:set_up"]
@@ -117,6 +138,7 @@ APP = ["--app", f"{__name__}:set_up"]
     [
         (["feed"], 1, "no seed ran the handler of 'feed'"),
         (["feed", "--fields", '{"url": "x"}'], 0, "0 failed"),
+        (["feed", "--fields", '{"url": "x"}', "--profile", "calm", "sources"], 0, "profile sources never ran"),
         (["leaky", "--fields", '{"url": "x"}'], 1, """--kind leaky --fields '{"url": "x"}'"""),
     ],
 )
@@ -129,7 +151,6 @@ def test_command_line(arguments, code, printed, capsys):
     ("arguments", "error"),
     [
         ([], "require --app"),
-        ([*APP, "--profile", "sources"], "never runs the handler"),
         ([*APP, "--fields", "url=x"], "must be a JSON object"),
         ([*APP, "--fields", "[]"], "must be a JSON object"),
     ],
