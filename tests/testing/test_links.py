@@ -6,6 +6,7 @@ import contextlib
 import socket
 import socketserver
 import threading
+import warnings
 from collections.abc import Iterator
 
 import pytest
@@ -165,7 +166,17 @@ def test_cut_applies_to_the_node_that_dials_whichever_port_it_uses(isolated, con
         assert cut.recv(1024) == hello_from(isolated)
 
 
-@pytest.mark.parametrize("first", [hello_from("x"), b"\x01\0\0\0?", b"\x01"], ids=["stranger", "garbage", "truncated"])
+def test_node_without_links_shares_the_link_that_it_dials():
+    with three_nodes(_NodeLinks) as links, dial(links, "a", "b") as connection:
+        connection.sendall(hello_from("w"))
+        assert connection.recv(1024) == hello_from("w")
+
+        links.cut("a", "b")
+        connection.sendall(b"late")
+        assert not hears(connection, b"late")
+
+
+@pytest.mark.parametrize("first", [b"\x01\0\0\0?", b"\x01"], ids=["garbage", "truncated"])
 def test_unidentified_connection_is_closed_and_the_links_keep_working(first):
     with three_nodes(_NodeLinks) as links, dial(links, "a", "b") as unknown, dial(links, "a", "b") as known:
         unknown.sendall(first)
@@ -190,6 +201,16 @@ def test_cut_warns_with_tls():
         pytest.warns(RuntimeWarning, match="with TLS, only the first leader"),
     ):
         cluster.links.isolate("b")
+
+
+def test_warning_of_a_gap_is_shown_but_never_raised():
+    with ProcessCluster("abc", with_links=True) as cluster:
+        cluster.add_worker("w")
+
+        with warnings.catch_warnings(record=True, action="error", category=RuntimeWarning) as shown:
+            cluster.links.cut("a", "b")
+
+    assert sum("w was added later" in str(warning.message) for warning in shown) == 1
 
 
 def test_node_that_was_added_later_cannot_be_cut_off():
