@@ -109,6 +109,14 @@ def test_block_stops_one_loop_for_a_while(single, fault, unaffected):
     assert running_loops(single) == {"app", "engine"}
 
 
+def test_free_app_ends_a_block_early(single):
+    single.block_app("a", 100)
+
+    single.nodes["a"].host.free_app()
+
+    assert running_loops(single) == {"app", "engine"}
+
+
 # --- clocks ----------------------------------------------------------------------------------------------------------
 
 
@@ -372,6 +380,20 @@ def test_list_lies_until_it_works(single, how, intact, invalid):
 
     single.list_works()
     assert fetch(single) == correct
+
+
+@pytest.mark.parametrize(("fault", "owner"), [("take_from_list", ""), ("remove_from_under_list", "customers")])
+def test_app_interferes_with_a_listed_resource(single, fault, owner):
+    id = STABLE[-1]
+    single.add(single.source(), via="a")
+    single.run(2.0)
+    [before] = single.third_party.holders(id)
+
+    getattr(single, fault)(id, via="a")
+    single.run(2.0)
+
+    assert not before.open
+    assert single.nodes["a"].state.records[id].definition.source == owner
 
 
 def test_change_list_changes_the_response(single):

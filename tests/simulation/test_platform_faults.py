@@ -87,6 +87,8 @@ def test_foreign_pod_is_listed_but_runs_no_replica(pods, is_silent, response):
 
     assert name in listed(pods)
     assert dial(pods, "p1", pods.reports[name].ip) == response
+    pods.finish(name)
+    assert name not in listed(pods)
 
 
 def test_mesh_accepts_connections_to_a_dead_process(pods):
