@@ -269,6 +269,20 @@ def test_read_ahead_of_a_websocket():
     transport.pause_reading.assert_not_called()
 
 
+@with_cluster
+async def test_batch_resumes_reading_only_once_it_has_made_room(cluster):
+    transport = mock.Mock(is_closing=lambda: False)
+    buffer = ReceiveBuffer(transport, 1)
+
+    for resumed in range(5):
+        while len(buffer.messages) < 5:
+            buffer.put(Frame(Opcode.BINARY, bytes(AHEAD_BYTES_MAX // 4)))
+        for expected in (resumed, resumed + 1):
+            buffer.take()
+            buffer.refill()
+            assert transport.resume_reading.call_count == expected
+
+
 @pytest.mark.parametrize("ending", ["returns", "raises"])
 @with_cluster
 async def test_read_ahead_of_an_interceptor(cluster, ending, monkeypatch):

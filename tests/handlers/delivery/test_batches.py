@@ -100,6 +100,17 @@ async def succeed(messages):
 # --- forming batches -------------------------------------------------------------------------------------------------
 
 
+@each_socket
+@with_cluster
+async def test_binary_and_text_messages_keep_their_types(cluster, options):
+    feed = await start(cluster, decode="off", **options)
+
+    feed.connections[-1].write(frame(b"a") + frame(b"b", 0x82) + frame(b"\xff", 0x82) + frame(b"c"))
+    await asyncio.sleep(1)
+
+    assert feed.handled == ["a", b"b", b"\xff", "c"]
+
+
 @each_feed
 @with_cluster
 async def test_batch_is_what_already_waits(cluster, options):

@@ -71,6 +71,21 @@ async def test_queue_returns_to_its_size_if_the_callback_is_too_slow(app, monkey
     assert (app.saved, app.counts) == ([*range(13), "order"], {"overflowed_messages": 48})
 
 
+@with_app
+async def test_cancelled_callback_does_not_hold_back_redelivered_messages(app):
+    """The server won't repeat that message, so a restart would gain nothing."""
+    app.takes_s = 1
+    await app.start()
+    await app.arrive("tick")
+    app.tasks[0].cancel()
+    await asyncio.sleep(0.1)
+
+    app.deliver = app.runs[0].deliverer("save", redelivered=True)
+    await app.arrive("order", wait_s=5)
+
+    assert (app.acknowledged, len(app.runs)) == (["order"], 1)
+
+
 # --- a backlog of redelivered messages -------------------------------------------------------------------------------
 
 

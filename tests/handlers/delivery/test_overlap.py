@@ -126,6 +126,25 @@ async def test_loss_of_unread_data_is_logged_as_a_lower_bound(cluster, caplog, k
     assert 0 < feed.dropped < COUNT - len(feed.handled)
 
 
+@with_cluster
+async def test_connection_that_breaks_while_it_catches_up_logs_a_loss(cluster, caplog):
+    """Its queue is delivered, so only the unread data is lost."""
+    feed = await LargeFeed(cluster, "websocket").start(has_peer=True, overlap=True)
+    database = asyncio.Event()
+    feed.work = lambda message: database.wait()
+    await feed.send_backlog()
+    connection = feed.handle.hold._calls.queue._inbox
+
+    await feed.begin_release()
+    connection.force_close("the server did not answer a ping")
+    await asyncio.sleep(0.1)
+    database.set()
+    await asyncio.sleep(3)
+
+    assert 0 < len(feed.handled) < COUNT
+    assert (feed.dropped, len(losses(caplog))) == (0, 1)
+
+
 @each_feed
 @pytest.mark.parametrize(("callback", "work_s"), [("retry", 0), ("batches", 0.02)])
 @with_cluster
