@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import fcntl
+import select
 import socket
 import ssl
 import sys
@@ -193,8 +194,23 @@ def test_websocket_close_timeout_discards_unsent_data(deaf: Deaf, run_scenario: 
     run_scenario(scenario)
 
 
-def test_an_http_request_that_times_out_is_discarded(deaf: Deaf, run_scenario: RunScenario) -> None:
+def test_an_http_request_that_times_out_is_discarded(deaf: Deaf, run_scenario: RunScenario, monkeypatch) -> None:
     """The socket is closed then, so the end of the lease could not reach it any more."""
+    deadlines = {}
+
+    def record_timeout(delay, timeout=asyncio.timeout):
+        deadline = timeout(delay)
+        deadlines.setdefault(delay, deadline)
+        return deadline
+
+    monkeypatch.setattr(asyncio, "timeout", record_timeout)
+
+    async def time_out_while_sending() -> None:
+        # A short timeout could expire before a busy machine has connected.
+        await asyncio.to_thread(deaf.accept)
+        await asyncio.to_thread(select.select, [deaf.sock], [], [], PATIENCE_S)
+        await asyncio.sleep(0.05)
+        deadlines[3600].reschedule(0)
 
     class Idle:
         async def run(self, hold: Hold) -> None:
@@ -204,9 +220,9 @@ def test_an_http_request_that_times_out_is_discarded(deaf: Deaf, run_scenario: R
     async def scenario() -> None:
         held, client = Held(Idle(), Resource("r1", kind="idle")), HttpClient(route=Route(tls_ca=deaf.tls_ca))
         await held.until_open()
-        posting = client.send(held.hold, "POST", deaf.url("http"), {}, MUCH, timeout_s=0.5, bytes_max=100)
+        posting = client.send(held.hold, "POST", deaf.url("http"), {}, MUCH, timeout_s=3600, bytes_max=100)
 
-        failure, _ = await asyncio.gather(posting, asyncio.to_thread(deaf.accept), return_exceptions=True)
+        failure, _ = await asyncio.gather(posting, time_out_while_sending(), return_exceptions=True)
         await client.close()
 
         assert isinstance(failure, RequestFailed)
