@@ -35,6 +35,7 @@ RELEASES = {
     "9f710a5": 6,
     "4c81fce": 7,
     "239d75a": 8,
+    "8f602c3": 8,
 }
 
 # In the archive, beside the directories: what the nodes showed just before they were killed.
