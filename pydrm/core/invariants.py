@@ -147,6 +147,7 @@ def _index_follows_from_assignments(state: State) -> Iterator[str]:
         "pools",
         "movable_pools",
         "load",
+        "kinds",
         "moving",
         "waiting",
         "statuses",

@@ -26,7 +26,7 @@ from __future__ import annotations
 from pydrm.core.state.records.settings import Settings
 from pydrm.core.state.state import State
 
-PROTOCOL = 8
+PROTOCOL = 9
 
 
 def protocol_active(settings: Settings | None, protocol: int) -> bool:

@@ -12,7 +12,7 @@ from copy import copy
 from functools import cached_property
 
 from pydrm.core.decide.placement.isolation import is_confirmed_suspect, isolated, protected_voters, suspected, withheld
-from pydrm.core.decide.placement.loads import Loads
+from pydrm.core.decide.placement.loads import KindCounts, Loads
 from pydrm.core.decide.placement.rebalance_delay import avoided, flapping, impaired, silent
 from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
@@ -79,14 +79,28 @@ class Candidates:
             bool(state.index.anti_affinity_peers.counts) or bool(self._silent) or not state.capabilities.are_alike
         )
 
+    def track(self, loads: dict[str, int]) -> Loads:
+        """Return a `Loads` that starts at *loads*, with these nodes' capacities and kinds."""
+        return Loads(loads, self.capacities, self.kind_counts())
+
+    def kind_counts(self) -> KindCounts | None:
+        """Return a copy of `Index.kinds`, or None if the active protocol ignores kinds. Thread-safe."""
+        if not protocol_active(self._state.settings, Since.SPREAD_KINDS):
+            return None
+        return {kind: dict(counts) for kind, counts in dict(self._state.index.kinds).items()}
+
+    def kind_of(self, assignment: Assignment) -> str:
+        return self._needs(assignment.resource).kind
+
     def choose(self, loads: Loads, assignment: Assignment, previous: str) -> str | None:
         """
         Return the least loaded eligible node, preferring *previous* on a tie; None if there is none.
 
         An avoided node is preferred to one that has given up on the resource, which is preferred to none.
         """
-        if self._is_unconstrained(assignment):
-            return loads.least(previous)
+        needs = self._needs(assignment.resource)
+        if self._is_unconstrained(assignment, needs):
+            return loads.least(previous, kind=needs.kind)
         excluded = self.excluded_or_cordoned(assignment) if self.cordoned else self.excluded(assignment)
         protected = self._withheld.get(assignment.resource, ())
         excluded = (*excluded, *protected)
@@ -103,13 +117,12 @@ class Candidates:
         chosen = (self._min(loads, assignment, previous, names) for names in unwanted)
         return next((name for name in chosen if name is not None), None)
 
-    def _is_unconstrained(self, assignment: Assignment) -> bool:
+    def _is_unconstrained(self, assignment: Assignment, needs: Requirements) -> bool:
         """Return whether load is the only criterion for placing *assignment*."""
         if not self._are_equal or assignment.excluded or assignment.failed or assignment.group in self._state.per_node:
             return False
         if not self.spreads and not self._state.capabilities:
             return True
-        needs = self._needs(assignment.resource)
         return not needs.apart and not self.ineligible(needs)
 
     def _isolate(self, loads: Loads, assignment: Assignment, previous: str, excluded: Sequence[str]) -> str | None:
@@ -131,8 +144,9 @@ class Candidates:
 
     def next_after_drain(self, loads: Loads, assignment: Assignment) -> str | None:
         """Return the node that takes over from a draining one. `choose` decides again if the holder releases first."""
-        if self._is_unconstrained(assignment):
-            return loads.least("")
+        needs = self._needs(assignment.resource)
+        if self._is_unconstrained(assignment, needs):
+            return loads.least("", kind=needs.kind)
         excluded = (*self.excluded_or_cordoned(assignment), *self._withheld.get(assignment.resource, ()))
         with_avoided = self._or_avoided(assignment.group, excluded)
         return self._min(loads, assignment, "", with_avoided) or self._min(loads, assignment, "", excluded)
@@ -151,13 +165,14 @@ class Candidates:
         """Return the least loaded node not in *excluded*, among those with room and the fewest anti-affinity peers."""
         if assignment.group in self._state.per_node and (with_room := self._with_capacity(assignment.group, excluded)):
             excluded = (*excluded, *[name for name in self.nodes if name not in with_room])
-        apart = self._needs(assignment.resource).apart if self.spreads else ""
+        needs = self._needs(assignment.resource)
+        apart = needs.apart if self.spreads else ""
         if apart:
             eligible = [name for name in self.nodes if name not in excluded]
             near = {name: self.anti_affinity_peers(apart, name) for name in eligible}
             fewest = min(near.values(), default=0)
             excluded = (*excluded, *[name for name in eligible if near[name] > fewest])
-        name = loads.least(previous, excluded, assignment.weight)
+        name = loads.least(previous, excluded, assignment.weight, needs.kind)
         if apart and name is not None:
             self.record_move(apart, None, name)
         if name is not None and assignment.group in self._state.per_node:

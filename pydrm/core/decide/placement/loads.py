@@ -1,5 +1,5 @@
 """
-Tracks the least loaded node while assignments are placed one after another.
+Tracks the least loaded node while assignments are placed one after another, and how evenly each kind is spread.
 
 A node with twice the capacity should have twice the load. So the least loaded node for weight w minimizes (load + w/2)
 / capacity. By the same measure, no later move can improve on that choice: see `difference`.
@@ -13,6 +13,8 @@ from collections.abc import Collection, Mapping
 # Relative loads are integers, because fractions are slow and floats may differ between machines.
 _SCALE = 10**9
 
+KindCounts = dict[str, dict[str, int]]  # by kind, then by node
+
 
 class Loads:
     """
@@ -20,36 +22,87 @@ class Loads:
 
     Args:
         capacities: The capacity of each node, or None if they are equal.
+        kinds: For each kind, the number of resources on each node; None to ignore kinds. It is updated in place too.
     """
 
-    def __init__(self, loads: dict[str, int], capacities: Mapping[str, int] | None = None) -> None:
+    def __init__(
+        self, loads: dict[str, int], capacities: Mapping[str, int] | None = None, kinds: KindCounts | None = None
+    ) -> None:
         self._loads = loads
         self._capacities = capacities
-        self._heap = [(load, name) for name, load in loads.items()]
-        heapq.heapify(self._heap)
+        self._kinds = kinds
+        # For each kind, a heap of (load, count, name). Both numbers only grow, so entries are refreshed at the top.
+        self._heaps: dict[str, list[tuple[int, int, str]]] = {}
 
-    def least(self, previous: str, excluded: Collection[str] = (), weight: int = 1) -> str | None:
-        """Return the least loaded node, or None if all are excluded. Ties go to *previous*, then by name."""
+    def least(self, previous: str, excluded: Collection[str] = (), weight: int = 1, kind: str = "") -> str | None:
+        """
+        Return the least loaded node, or None if all are excluded.
+
+        Ties go to *previous*, then to the node with the fewest resources of *kind*, then by name.
+        """
+        counts: Mapping[str, int] = {}
+        if self._kinds is not None and len(self._kinds) > 1 and kind in self._kinds:
+            counts = self._kinds[kind]
+        else:
+            kind = ""  # the loads already spread a cluster's only kind
         if excluded or self._capacities is not None:
             blocked = set(excluded)
             free = [
-                (self._relative(name, load, weight), name != previous, name)
+                (self._relative(name, load, weight), name != previous, counts.get(name, 0), name)
                 for name, load in self._loads.items()
                 if name not in blocked
             ]
-            return min(free)[2] if free else None
-        while self._loads[self._heap[0][1]] != self._heap[0][0]:
-            heapq.heapreplace(self._heap, (self._loads[self._heap[0][1]], self._heap[0][1]))
-        load, name = self._heap[0]
+            return min(free)[-1] if free else None
+        heap = self._heaps.get(kind)
+        if heap is None:
+            heap = self._heaps[kind] = sorted([(load, counts.get(name, 0), name) for name, load in self._loads.items()])
+        load, _, name = heap[0]
+        while self._loads[name] != load:
+            heapq.heapreplace(heap, (self._loads[name], counts.get(name, 0), name))
+            load, _, name = heap[0]
         if self._loads.get(previous) == load:
             return previous
         return name
 
-    def add(self, name: str, weight: int) -> None:
+    def add(self, name: str, weight: int, kind: str = "") -> None:
         self._loads[name] += weight
+        if self._kinds is not None:
+            counts = self._kinds.setdefault(kind, {})
+            counts[name] = counts.get(name, 0) + 1
 
     def _relative(self, name: str, load: int, weight: int) -> int:
         return load if self._capacities is None else (2 * load + weight) * _SCALE // self._capacities[name]
+
+
+class KindShares:
+    """
+    Each node's share of each kind, while the moves of a rebalance are chosen one after another.
+
+    Shares are compared instead of counts, so that thirty websockets are spread even beside thousands of polls.
+
+    Args:
+        kinds: The resources that are settled. It is updated in place. If it is empty, all kinds rank equally.
+        moving: The number of resources of each kind that have left a node, and have no next one yet.
+    """
+
+    def __init__(self, kinds: KindCounts, moving: Mapping[str, int]) -> None:
+        self._kinds = kinds
+        self._totals = {kind: sum(counts.values()) + moving.get(kind, 0) for kind, counts in kinds.items()}
+
+    def gain(self, kind: str, donor: str, receiver: str) -> int:
+        """Return how much moving one resource improves the spread of *kind*. It is meaningful only in comparisons."""
+        counts = self._kinds.get(kind)
+        if counts is None:
+            return 0
+        # With a difference of one, a move only swaps the counts. So a kind's only resource isn't the first to move.
+        surplus = counts.get(donor, 0) - counts.get(receiver, 0) - 1
+        return surplus * _SCALE // self._totals[kind]
+
+    def move(self, kind: str, donor: str, receiver: str) -> None:
+        counts = self._kinds.get(kind)
+        if counts is not None:
+            counts[donor] -= 1
+            counts[receiver] = counts.get(receiver, 0) + 1
 
 
 def difference(donor: tuple[int, int], receiver: tuple[int, int]) -> tuple[int, int]:

@@ -1,8 +1,9 @@
 """
 Placement: assigns waiting resources to nodes, and moves resources to balance the load.
 
-    Rule 1.  An unassigned resource goes to the least loaded node. Ties go to its previous holder, then to the first
-             node by name.
+    Rule 1.  An unassigned resource goes to the least loaded node. Ties go to its previous holder, then to the node
+             with the fewest of its kind (since protocol 9), then by name. Names alone make a round robin, which gives
+             one of three nodes every websocket if each customer adds a websocket, a poll and a webhook.
     Rule 2.  An assigned resource stays, unless its node stops, is drained or becomes ineligible, or a move improves the
              balance: see `rebalance`.
     Rule 3.  A resource that no node can hold waits, at no CPU cost: see `candidates`.
@@ -164,7 +165,7 @@ def _place(
     state: State, draft: Draft, candidates: Candidates, waiting: Iterable[Assignment], limit: int, cause: Cause
 ) -> None:
     nodes = candidates.nodes
-    loads = Loads(loads_of(state, candidates), candidates.capacities)
+    loads = candidates.track(loads_of(state, candidates))
     steady = _steady_loads(state, candidates)
     for assignment in waiting:
         # An assignment with no eligible node does not count towards the limit, so it cannot block the queue.
@@ -174,12 +175,12 @@ def _place(
         name = candidates.choose(steady if steady and is_new else loads, assignment, assignment.previous)
         if name is None:
             continue
-        loads.add(name, assignment.weight)
-        if steady and not assignment.failed:
-            steady.add(name, assignment.weight)
-        limit -= 1
         record = draft.record(assignment.resource)
         assert record is not None
+        loads.add(name, assignment.weight, record.definition.kind)
+        if steady and not assignment.failed:
+            steady.add(name, assignment.weight, record.definition.kind)
+        limit -= 1
         holder = Holder(name, nodes[name].incarnation, draft.number(), record.revision)
         held = replace(assignment, phase=Phase.HELD, holder=holder, ticket=0, previous="")
         draft.change(held, cause)
@@ -193,13 +194,13 @@ def _steady_loads(state: State, candidates: Candidates) -> Loads | None:
     loads = loads_of(state, candidates)
     for name, node in candidates.nodes.items():
         loads[name] += index.given_up_by.get((name, node.incarnation), 0) - index.given_up_at.get(name, 0)
-    return Loads(loads, candidates.capacities)
+    return candidates.track(loads)
 
 
 def _drain(state: State, draft: Draft, candidates: Candidates, limit: int) -> None:
     if all(node.state is not NodeState.DRAINING for node in state.nodes.values()) and not candidates.drained:
         return
-    loads = Loads(loads_of(state, candidates), candidates.capacities)
+    loads = candidates.track(loads_of(state, candidates))
     for name, node in sorted(state.nodes.items()):
         stops = node.state is NodeState.DRAINING
         if not stops and (name not in candidates.drained or candidates.only_has_full_groups(name)):

@@ -14,6 +14,8 @@ Selects the resources to move, to balance the load or because their node is no l
     Rule 6.  Since protocol 6, it doesn't matter where a resource that was given up is being tried. A move must improve
              the balance of the other resources, and also the balance with each such resource on the node that first
              gave it up. An outage doesn't change the latter, but a join does.
+    Rule 7.  Since protocol 9, among resources of equal weight, a move takes the kind whose spread it improves most.
+             Otherwise a new node would get only the kind that was added last. An uneven kind never causes a move.
 
 `placement.balance` decides when this runs.
 """
@@ -29,7 +31,7 @@ from pydrm.core.decide.budgets import may_wait_to_connect
 from pydrm.core.decide.draft import Draft
 from pydrm.core.decide.handoff import Trigger
 from pydrm.core.decide.placement.candidates import Candidates, accepts
-from pydrm.core.decide.placement.loads import Loads, difference, distribute
+from pydrm.core.decide.placement.loads import KindShares, Loads, difference, distribute
 from pydrm.core.decide.placement.rebalance_delay import flapping
 from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
@@ -130,7 +132,7 @@ def _crowded(state: State, candidates: Candidates) -> Iterator[tuple[ResourceCla
                 ineligible = candidates.ineligible(resource_class[1])
                 if any(name != donor and name not in ineligible for name in candidates.nodes):
                     classes[resource_class[1].apart].append((donor, resource_class))
-    loads = Loads(loads_of(state, candidates), candidates.capacities)
+    loads = candidates.track(loads_of(state, candidates))
     for apart, held_by in sorted(classes.items()):
         near = {name: candidates.anti_affinity_peers(apart, name) for name in candidates.nodes}
         held_by.sort(key=lambda one: (-near[one[0]], one))
@@ -140,7 +142,7 @@ def _crowded(state: State, candidates: Candidates) -> Iterator[tuple[ResourceCla
                 for name in near
                 if near[name] > near[donor] - 2 or name in candidates.ineligible(resource_class[1])
             ]
-            receiver = loads.least("", excluded, resource_class[0])
+            receiver = loads.least("", excluded, resource_class[0], resource_class[1].kind)
             if receiver is not None:
                 yield resource_class, donor, receiver
 
@@ -176,7 +178,7 @@ def evict_misplaced(state: State, draft: Draft, candidates: Candidates, limit: i
     """Start moving resources off the nodes that do not meet their requirements."""
     if not state.capabilities:
         return
-    loads = Loads(loads_of(state, candidates), candidates.capacities)
+    loads = candidates.track(loads_of(state, candidates))
     for name, resource_class in sorted(_misplaced(state)):
         leaving = held(state, draft, state.index.settled[name][resource_class].newest_first())
         for assignment, receiver in next_holders(candidates, loads, leaving):
@@ -207,7 +209,8 @@ def begin_rebalancing(state: State, draft: Draft, candidates: Candidates, limit:
         }
     if candidates.capacities is None and max(settled.values()) - min(loads.values()) < 2:
         return
-    sources = {name: _Movable(state, draft, name, candidates) for name in candidates.nodes}
+    shares = _kind_shares(state, candidates)
+    sources = {name: _Movable(state, draft, name, candidates, shares) for name in candidates.nodes}
     for _ in range(limit):
         found = _next_move(settled, loads, absent, sources, candidates)
         if found is None:
@@ -217,8 +220,17 @@ def begin_rebalancing(state: State, draft: Draft, candidates: Candidates, limit:
         settled[donor] -= assignment.weight
         loads[donor] -= assignment.weight
         loads[receiver] += assignment.weight
-        if candidates.spreads and (apart := state.needs(assignment.resource).apart):
-            candidates.record_move(apart, donor, receiver)
+        needs = state.needs(assignment.resource)
+        shares.move(needs.kind, donor, receiver)
+        if candidates.spreads and needs.apart:
+            candidates.record_move(needs.apart, donor, receiver)
+
+
+def _kind_shares(state: State, candidates: Candidates) -> KindShares:
+    moving: Counter[str] = Counter()
+    for (_, needs), count in state.index.moving.items():
+        moving[needs.kind] += count
+    return KindShares(candidates.kind_counts() or {}, moving)
 
 
 def _next_move(
@@ -288,7 +300,7 @@ def next_holders(
         receiver = candidates.next_after_drain(loads, assignment) if candidates.nodes else None
         yield assignment, receiver
         if receiver is not None:
-            loads.add(receiver, assignment.weight)
+            loads.add(receiver, assignment.weight, candidates.kind_of(assignment))
 
 
 def may_leave(candidates: Candidates, assignment: Assignment, receiver: str | None) -> bool:
@@ -333,9 +345,9 @@ def held(state: State, draft: Draft, resources: Iterable[str]) -> Iterator[Assig
 
 
 class _Movable:
-    """The resources that can be moved off one node. Ties go to the most recently assigned."""
+    """The resources that can be moved off one node. Ties go by kind (rule 7), then to the most recently assigned."""
 
-    def __init__(self, state: State, draft: Draft, node: str, candidates: Candidates) -> None:
+    def __init__(self, state: State, draft: Draft, node: str, candidates: Candidates, shares: KindShares) -> None:
         # A resource that some node gave up or lost by a forced release stays here, because rebalancing could only
         # bring it back. Lines that contain only such resources are skipped, because scanning them
         # after each command would be most of its cost.
@@ -349,7 +361,9 @@ class _Movable:
             if not is_exempt(state, resource_class[1])
         ]
         self._full = 0
+        self._node = node
         self._candidates = candidates
+        self._shares = shares
 
     def best(self, most: int, unit: int, receiver: str) -> Assignment | None:
         """
@@ -365,7 +379,8 @@ class _Movable:
                 return None
             halves = [line.resource_class[0] for line, _ in first if 2 * line.resource_class[0] * unit <= most]
             weight = max(halves) if halves else min(line.resource_class[0] for line, _ in first)
-            line, assignment = max((each for each in first if each[0].resource_class[0] == weight), key=_token)
+            equal = [each for each in first if each[0].resource_class[0] == weight]
+            line, assignment = max(equal, key=partial(self._rank, receiver))
             if self._candidates.room(assignment.group, receiver) > 0:
                 line.take(receiver)
                 return assignment
@@ -373,6 +388,11 @@ class _Movable:
             line.skip_first(receiver)
             self._full += 1
         return None
+
+    def _rank(self, receiver: str, found: tuple[_Line, Assignment]) -> tuple[int, int]:
+        line, assignment = found
+        assert assignment.holder is not None
+        return self._shares.gain(line.resource_class[1].kind, self._node, receiver), assignment.holder.token
 
 
 class _Line:
@@ -427,9 +447,3 @@ def _may_move_to(
     if is_pool and not candidates.may_move_to(state.needs(assignment.resource), donor, receiver):
         return False
     return receiver not in former_holders(state, assignment.resource)
-
-
-def _token(found: tuple[_Line, Assignment]) -> int:
-    holder = found[1].holder
-    assert holder is not None
-    return holder.token

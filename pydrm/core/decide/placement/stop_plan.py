@@ -10,7 +10,6 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from pydrm.core.decide.placement.candidates import Candidates
-from pydrm.core.decide.placement.loads import Loads
 from pydrm.core.decide.placement.rebalance import loads_of, may_leave, next_holders
 from pydrm.core.state.records.assignments import Assignment, Phase
 from pydrm.core.state.records.requirements import Requirements
@@ -41,7 +40,7 @@ def departure(state: State, node: str) -> list[StopPlan]:
     needs = {resource: state.requirements(record.definition) for resource, record in records if record is not None}
     candidates = Candidates(state, needs.__getitem__)
     candidates.nodes.pop(node, None)
-    loads = Loads(loads_of(state, candidates), candidates.capacities)
+    loads = candidates.track(loads_of(state, candidates))
     leaving = next_holders(candidates, loads, [one for one in held if one.resource in needs])
     return [StopPlan(one, recipient, may_leave(candidates, one, recipient)) for one, recipient in leaving]
 

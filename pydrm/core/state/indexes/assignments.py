@@ -50,6 +50,7 @@ class Index:
         pools, movable_pools: Like `settled` and `movable`, for resources with anti-affinity. Each key is a resource
             class without `apart`.
         load: The total weight of each node's settled assignments; nodes without any are omitted.
+        kinds: For each kind, the number of settled assignments on each node; zeros are omitted. Any thread may copy it.
         moving: For each resource class without `apart`, the number of assignments that are being released and have no
             target yet.
         waiting: The assignments that wait for a holder, by requirements, then by ticket.
@@ -75,6 +76,7 @@ class Index:
         self.pools: dict[str, dict[ResourceClass, Queue[str]]] = {}
         self.movable_pools: dict[str, dict[ResourceClass, int]] = {}
         self.load: dict[str, int] = {}
+        self.kinds: dict[str, dict[str, int]] = {}
         self.moving: dict[ResourceClass, int] = {}
         self.waiting: dict[Requirements, Queue[Assignment]] = {}
         self.statuses: dict[Status, int] = {}
@@ -266,6 +268,7 @@ class Index:
             if not classes:
                 del self.settled[node]
             _count(self.load, node, -assignment.weight)
+            _count_at(self.kinds, resource_class[1].kind, node, -1)
             if resource_class[1].apart:
                 self.anti_affinity_peers.count(resource_class[1].apart, node, -1)
                 _drop(self.pools[node], _pool_of(resource_class), settled.token)
@@ -288,6 +291,7 @@ class Index:
             if _put(classes, resource_class, settled.token, assignment.resource):
                 self.misplaced.record((node, resource_class))
             _count(self.load, node, +assignment.weight)
+            _count_at(self.kinds, resource_class[1].kind, node, +1)
             if resource_class[1].apart:
                 self.anti_affinity_peers.count(resource_class[1].apart, node, +1)
                 _put(self.pools.setdefault(node, {}), _pool_of(resource_class), settled.token, assignment.resource)
@@ -410,15 +414,13 @@ def _count(counts: dict[K, int], key: K, difference: int) -> None:
         del counts[key]
 
 
-def _count_at(
-    nodes: dict[str, dict[ResourceClass, int]], node: str, resource_class: ResourceClass, difference: int
-) -> None:
-    classes = nodes.get(node)
-    if classes is None:
-        classes = nodes[node] = {}
-    _count(classes, resource_class, difference)
-    if not classes:
-        del nodes[node]
+def _count_at(table: dict[str, dict[K, int]], name: str, key: K, difference: int) -> None:
+    counts = table.get(name)
+    if counts is None:
+        counts = table[name] = {}
+    _count(counts, key, difference)
+    if not counts:
+        del table[name]
 
 
 class AntiAffinity:
