@@ -38,10 +38,13 @@ class Mark:
     Attributes:
         id: The id of the last entry read.
         number: Its sequence number, or 0 if unknown.
+        is_ahead: Whether *id* is instead a `start` that the stream has not reached yet. A stream that ends before it
+            has then lost nothing.
     """
 
     id: str
     number: int
+    is_ahead: bool = False
 
     @property
     def has_number(self) -> bool:
@@ -95,7 +98,7 @@ class StreamInfo:
             return Mark(self.last, self.added)
         if start == "0":
             return Mark(NONE, self.gone)
-        return Mark(start, 0)
+        return Mark(start, 0, is_ahead=is_before(self.last, start))
 
     def trimmed(self, mark: Mark) -> int:
         """
@@ -108,7 +111,7 @@ class StreamInfo:
         if not self.added:
             return 0 if mark.id == NONE else -1
         if not mark.has_number:
-            return -1
+            return -1 if self.gone else 0
         return max(self.gone - mark.number, 0)
 
     def rewind(self, mark: Mark, confirmed_ms: int, start: str) -> Mark:
@@ -129,7 +132,7 @@ class StreamInfo:
         return Mark(id, 0) if self.first and not is_before(id, self.first) else Mark(NONE, self.gone)
 
     def ends_before(self, mark: Mark) -> bool:
-        """Return whether the stream ends before *mark*, which suggests that it was replaced."""
+        """Return whether the stream ends before *mark*, which suggests a replacement unless that `is_ahead`."""
         return is_before(self.last, mark.id)
 
     def lost_newest(self, mark: Mark) -> bool:
@@ -154,7 +157,7 @@ class StreamPosition:
     Attributes:
         definition: The digest of the address and the streams. Nodes of 0.1.0 drop the marks if it is not theirs. This
             version keeps them, because an address does not identify the data: `StreamInfo` detects a replaced stream.
-        marks: How far each stream was read, by its name.
+        marks: How far each stream was read, by its name. Nodes before 0.9.0 ignore and drop `Mark.is_ahead`.
         primary: With Sentinel, identifies the server that the marks are from. Nodes of 0.2.0 ignore and drop it, like
             the next two attributes.
         confirmed_ms: The Unix time at which a majority of the Sentinels last named that server.
@@ -178,6 +181,10 @@ class StreamPosition:
             match mark:
                 case [str(id), int(number)] if is_entry_id(id):
                     marks[stream] = Mark(id, number)
+        match checkpoint.get("ahead"):
+            case [*indexes]:
+                for index, stream in enumerate(sorted(marks)):
+                    marks[stream] = attrs.evolve(marks[stream], is_ahead=index in indexes)
         definition = str(checkpoint.get("definition", ""))
         match checkpoint.get("sentinel"):
             case [str(primary), int(confirmed_ms), [*ids]] if len(ids) == len(marks):
@@ -201,12 +208,17 @@ class StreamPosition:
         return attrs.evolve(self, definition="", marks=marks, starts=starts)
 
     def to_json(self) -> dict[str, Json]:
-        saved: dict[str, Json] = {
-            "definition": self.definition,
-            "marks": {stream: [mark.id, mark.number] for stream, mark in self.marks.items()},
-        }
+        marks: dict[str, Json] = {}
+        ahead: list[Json] = []
+        for stream, mark in self.marks.items():
+            marks[stream] = [mark.id, mark.number]
+            if mark.is_ahead:
+                ahead.append(sorted(self.marks).index(stream))
+        saved: dict[str, Json] = {"definition": self.definition, "marks": marks}
+        # The rest refers to the streams by their order, because the names would not fit into the checkpoint twice.
+        if ahead:
+            saved["ahead"] = ahead
         if self.primary:
-            # The names would not fit into the checkpoint twice.
             starts: list[Json] = [self.starts.get(stream, NONE) for stream in sorted(self.marks)]
             saved["sentinel"] = [self.primary, self.confirmed_ms, starts]
         return saved
