@@ -28,6 +28,16 @@ def test_each_public_member_of_the_manager_has_one_entry() -> None:
     assert sorted(members_on("manager.md", "ResourceManager")) == public
 
 
+@pytest.mark.parametrize("hold", [pydrm.Hold, pydrm.BlockingHold])
+def test_the_overview_of_a_hold_names_each_public_member(hold: type) -> None:
+    named = re.findall(r"`(\w+)[`(]", (ROOT / "docs/reference/hold.md").read_text())
+    docstrings = {name: member.__doc__ for name, member in vars(hold).items() if not name.startswith("_")}
+    public = {name for name, text in docstrings.items() if text and ":meta private:" not in text}
+
+    assert "ready" in public
+    assert public - set(named) == set()
+
+
 def test_each_exported_name_has_an_entry() -> None:
     text = "".join(path.read_text() for path in (ROOT / "docs/reference").glob("*.md"))
     listed = re.findall(r"^\.\. auto(?:class|function):: (\w+)", text, re.MULTILINE)
