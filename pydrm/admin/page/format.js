@@ -31,6 +31,9 @@ export function failure({ failing_since: since, origin, origin_since: originSinc
   return origin ? ["failing", [...ages].join(", "), ORIGINS[origin]].filter(Boolean).join(" ") : "";
 }
 
+/** Return the detail of a row, or its cause if there is none or a read-only token sees nothing of it. */
+export const errorOf = ({ detail, cause }) => (cause && ["", "[details hidden]"].includes(detail) ? cause : detail);
+
 /** Return a time of day, such as 12:03:04. */
 export const timeOfDay = (date) => date.toLocaleTimeString(undefined, { hourCycle: "h23" });
 

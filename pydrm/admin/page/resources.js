@@ -1,7 +1,7 @@
 import { COLUMNS, sorted } from "./columns.js";
 import { closeDetails, showDetails, showFigures } from "./details.js";
 import { chip, element, part, setText } from "./elements.js";
-import { count, failure, NONE } from "./format.js";
+import { count, errorOf, failure, NONE } from "./format.js";
 import { fromUrl, toUrl } from "./url.js";
 
 const ROW_PX = 42;
@@ -303,7 +303,7 @@ function fillRow(target, number, row, figures, isActive) {
     const name = cell.dataset.column;
     const column = COLUMNS[name];
     const text = column ? (column.text ?? column.key)(row, figures) ?? NONE
-      : [failure(row), row.detail || row.cause].filter(Boolean).join(": ");
+      : [failure(row), errorOf(row)].filter(Boolean).join(": ");
     if (cell.textContent === text) continue;
     cell.replaceChildren(name === "state" ? chip(text) : text);
     cell.classList.toggle("none", [NONE, "0", "unknown", "none yet"].includes(text) && name !== "id");

@@ -55,17 +55,22 @@ class EarlyClose:
                 self._schedule_check(_POLL_S)
             await waiter
 
-    def record_close(self, kind: str, took_s: float, fields: Mapping[str, object]) -> None:
-        """Warn, once per kind, if a graceful close took longer than an expiring lease would allow."""
+    def record_close(self, kind: str, took_s: float, fields: Mapping[str, object], *, exits: bool) -> None:
+        """
+        Warn, once per kind, if a graceful close took longer than an expiring lease would allow.
+
+        Args:
+            exits: Whether the process exits if this handler outlives the lease.
+        """
         if took_s > self.lease.close_s and kind not in self._slow_kinds:
             self._slow_kinds.add(kind)
             logger.warning(
                 "the handler of kind %r took %.2f s to close, but has only %.2f s when the lease is lost. It is then "
-                "interrupted, and the process exits with 70 if it keeps running. Close faster, raise lease_ttl, or "
-                "guard its sockets; %s",
+                "interrupted, and %s if it keeps running. Close faster, raise lease_ttl, or guard its sockets; %s",
                 kind,
                 took_s,
                 self.lease.close_s,
+                "the process exits with 70" if exits else "only fencing tokens can stop its writes",
                 see("wrap-an-sdk"),
                 extra=event("resource.close_slow", fields),
             )

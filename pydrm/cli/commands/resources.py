@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from fnmatch import fnmatchcase
 from typing import Any
 
-from pydrm.cli.activity import failure, longest_first
+from pydrm.cli.activity import HIDDEN, failure, longest_first
 from pydrm.cli.client import client_of
 from pydrm.cli.exits import Exit, Failed
 from pydrm.cli.listing import listed
@@ -113,7 +113,8 @@ def _detail(row: Mapping[str, Any], now: float) -> str:
     """Return the reason for a resource's state, for how long it has failed, and the time until the next attempt."""
     in_s = (row["next_try"] or 0.0) - now
     wait = [f"next attempt in {in_s:.0f} s"] if in_s >= 1 else []
-    return "; ".join(filter(None, [row["detail"] or row["cause"], failure(row), *wait]))
+    error = row["cause"] if row["cause"] and row["detail"] in ("", HIDDEN) else row["detail"]
+    return "; ".join(filter(None, [error, failure(row), *wait]))
 
 
 def configure_remove(parser: argparse.ArgumentParser) -> None:
