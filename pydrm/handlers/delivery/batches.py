@@ -14,8 +14,12 @@ from typing import Any, Generic, TypeVar
 
 import attrs
 
+from pydrm.agent.handles.message import Message
+from pydrm.core.state.records.resource import Json
+from pydrm.handlers.delivery.decoding import PositionFinder
+
 T = TypeVar("T")
-M = TypeVar("M")
+M = TypeVar("M", bound=Message)
 
 
 @attrs.frozen
@@ -37,14 +41,18 @@ class Batch(Generic[T, M]):
     Attributes:
         data: What was received and is not finished, oldest first.
         messages: The message for each item of `data`. None stands for a keepalive, or data that cannot be decoded.
+        last_positions: The positions in the latest call's messages before it began, newest first. They end with the
+            first that isn't None, because that one becomes the checkpoint.
     """
 
-    __slots__ = ("_callback", "_called", "_size", "data", "messages")
+    __slots__ = ("_callback", "_called", "_position_path", "_size", "data", "last_positions", "messages")
 
-    def __init__(self, callback: BatchCallback) -> None:
+    def __init__(self, callback: BatchCallback, position_path: PositionFinder | None) -> None:
         self.data: list[T] = []
         self.messages: list[M | None] = []
+        self.last_positions: list[Json] = []
         self._callback = callback
+        self._position_path = position_path
         # The most messages that the next call gets.
         self._size = callback.size_max
         # How many items of `messages` the latest call covered, including each None between its messages.
@@ -74,14 +82,21 @@ class Batch(Generic[T, M]):
                 self._called = position
                 if len(messages) == self._size:
                     break
+        if self._position_path is not None:
+            self.last_positions = _last_positions(self._position_path, messages)
         await self._callback.function(messages)
         self._size = min(2 * self._size, self._callback.size_max)
 
     def halve(self) -> bool:
         """Give the next call the first half of the one that has failed. Return False if that had only one message."""
-        failed = sum(message is not None for message in self.messages[: self._called])
+        failed = len(self.called())
         self._size = max(failed // 2, 1)
         return failed > 1
+
+    def called(self) -> list[tuple[T, M]]:
+        """Return the messages of the latest call, each with what it was decoded from."""
+        items = zip(self.data, self.messages[: self._called], strict=False)
+        return [(data, message) for data, message in items if message is not None]
 
     def remove_called(self) -> list[tuple[T, M | None]]:
         """Remove and return what the latest call has handled or skipped."""
@@ -93,3 +108,13 @@ class Batch(Generic[T, M]):
         del self.data[:count]
         del self.messages[:count]
         return removed
+
+
+def _last_positions(path: PositionFinder, messages: list[M]) -> list[Json]:
+    positions = []
+    for message in reversed(messages):
+        position = path.of(message.data)
+        positions.append(position)
+        if position is not None:
+            break
+    return positions

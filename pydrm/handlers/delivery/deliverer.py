@@ -2,6 +2,8 @@
 `Deliverer`: decodes each message, passes it to the callback, alone or in a `Batch`, and then notes the checkpoint.
 
 It doesn't read. The Redis kinds pass it what they have received, and `Receiver` adds the loop for other connections.
+
+A callback may change `message.data`. So the position is read before the call, and a retry's data is decoded again.
 """
 
 from __future__ import annotations
@@ -9,18 +11,20 @@ from __future__ import annotations
 import logging
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
-from typing import ClassVar, Generic, TypeVar
+from contextlib import suppress
+from typing import Any, ClassVar, Generic, TypeVar
 
 from pydrm.agent.handles.failure import FailedAttempt
 from pydrm.agent.handles.hold import Hold, log_fields
 from pydrm.agent.handles.message import Message
 from pydrm.agent.handles.work_record import CALLBACK_SCOPES
 from pydrm.core.state.records.failures import Scope
+from pydrm.core.state.records.resource import Json
 from pydrm.errors import Reconnect
 from pydrm.handlers.delivery.batches import Batch
 from pydrm.handlers.delivery.callbacks import Callback, CallbackFailed, RetriesEnded, call, call_with_batch
 from pydrm.handlers.delivery.counters import Counts
-from pydrm.handlers.delivery.decoding import EmptyMessage
+from pydrm.handlers.delivery.decoding import EmptyMessage, PositionFinder
 from pydrm.handlers.delivery.retries import Retried
 from pydrm.system.log import event
 
@@ -41,23 +45,38 @@ class Deliverer(ABC, Generic[T, M]):
         is_delivering: Whether a message or a batch is being delivered. It stays set if that is interrupted.
     """
 
-    __slots__ = ("_batch", "_callback", "_counts", "_hold", "_warned", "finished", "is_delivering")
+    __slots__ = (
+        "_batch",
+        "_callback",
+        "_counts",
+        "_hold",
+        "_position_path",
+        "_received_position",
+        "_warned",
+        "finished",
+        "is_delivering",
+    )
 
     LOGGER: ClassVar[logging.Logger]
     PROPAGATED_ERRORS: ClassVar[tuple[type[Exception], ...]] = ()
     UNUSABLE: ClassVar[str] = "message.undecodable"
 
-    def __init__(self, hold: Hold, callback: Callback | None, counts: Counts) -> None:
+    def __init__(
+        self, hold: Hold, callback: Callback | None, counts: Counts, position_path: PositionFinder | None = None
+    ) -> None:
         self._hold = hold
         self._callback = callback
         self._counts = counts
+        self._position_path = position_path
+        # The position in the message that is being delivered, or in the first of a batch, before any call.
+        self._received_position: Json = None
         # Further warnings about this connection's messages are logged at DEBUG level.
         self._warned = False
         self.finished = 0
         self.is_delivering = False
         self._batch: Batch[T, M] | None = None
         if isinstance(callback, Retried) and callback.batch is not None:
-            self._batch = Batch(callback.batch)
+            self._batch = Batch(callback.batch, position_path)
 
     @property
     def takes_batches(self) -> bool:
@@ -73,27 +92,38 @@ class Deliverer(ABC, Generic[T, M]):
             self._report_undecodable(error)
         if message is None:
             self._hold._calls.notify()
-        else:
-            self.is_delivering = True
-            try:
-                await call(
-                    self._callback,
-                    message,
-                    self._counts,
-                    self.LOGGER,
-                    describe=self._describe,
-                    let_through=self.PROPAGATED_ERRORS,
-                )
-            except CallbackFailed:
-                self.finished += 1
-                self.is_delivering = False
-                return
-            except Reconnect as request:
-                self.is_delivering = isinstance(request, RetriesEnded)
-                raise self._reconnecting(request) from None
+            self.finished += 1
+            self.is_delivering = False
+            self._advance(data, None)
+            return
+        path = self._position_path
+        position = None
+        if path is not None:
+            position = self._received_position = path.of(message.data)
+        self.is_delivering = True
+        try:
+            await call(
+                self._callback,
+                message,
+                self._counts,
+                self.LOGGER,
+                describe=self._describe,
+                let_through=self.PROPAGATED_ERRORS,
+                decode=self._decode_again,
+                received=data,
+            )
+        except CallbackFailed:
+            self.finished += 1
+            self.is_delivering = False
+            return
+        except Reconnect as request:
+            self.is_delivering = isinstance(request, RetriesEnded)
+            raise self._reconnecting(request) from None
         self.finished += 1
         self.is_delivering = False
-        self._advance(data, message)
+        if path is not None and position is None:
+            position = path.of(message.data)  # the callback may have added one
+        self._advance(data, position)
 
     async def deliver_in_batches(self, received: Sequence[T]) -> None:
         """Like `deliver`, for all that was *received*, if the callback `takes_batches`. See `_advance_batch`."""
@@ -113,6 +143,12 @@ class Deliverer(ABC, Generic[T, M]):
     def _message(self, data: T) -> M | None:
         """Decode *data*; return None if it has nothing for the callback. Raises ValueError or RecursionError."""
 
+    def _decode_again(self, data: T) -> Any:
+        """Return a new value for the `data` of the message that *data* was decoded to."""
+        message = self._message(data)
+        assert message is not None
+        return message.data
+
     async def _deliver_batch(self, batch: Batch[T, M]) -> None:
         """Call the callback until *batch* is empty. If this raises, the unfinished messages remain in *batch*."""
         assert isinstance(self._callback, Retried)
@@ -120,10 +156,13 @@ class Deliverer(ABC, Generic[T, M]):
         if count:
             self._hold.note_message(count)
         while batch.data:
-            if batch.messages[0] is None:
+            first = batch.messages[0]
+            if first is None:
                 self._finish(batch.remove(1))
                 self._hold._calls.notify()
                 continue
+            if self._position_path is not None:
+                self._received_position = self._position_path.of(first.data)
             self.is_delivering = True
             try:
                 await call_with_batch(
@@ -133,6 +172,7 @@ class Deliverer(ABC, Generic[T, M]):
                     self.LOGGER,
                     describe=self._describe,
                     let_through=self.PROPAGATED_ERRORS,
+                    decode=self._decode_again,
                 )
             except Reconnect as request:
                 raise self._reconnecting(request) from None
@@ -159,18 +199,31 @@ class Deliverer(ABC, Generic[T, M]):
         self._hold._attempts.record_failure(_UNDECODABLE)
         self._warn("a message that cannot be decoded is dropped: %s", error)
 
-    def _advance(self, data: T, message: M | None) -> bool:
+    def _advance(self, data: T, position: Json) -> bool:
         """
         Note the checkpoint after *data*, and return whether *data* has a position that can be saved.
 
-        *message* is None if there was nothing to deliver.
+        *position* is the value of its `checkpoint_field`, or None.
         """
         return False
 
     def _advance_batch(self, done: list[tuple[T, M | None]]) -> None:
         """Note the checkpoint after the part of a batch that is *done*. Only its last position matters."""
+        assert self._batch is not None
+        path = self._position_path
+        known = self._batch.last_positions
         for data, message in reversed(done):
-            if self._advance(data, message):
+            position = None
+            if path is not None and message is not None:
+                if known:
+                    position = known.pop(0)
+                else:
+                    # The last position could not be saved, and the earlier ones were not read before the call.
+                    with suppress(RecursionError):
+                        position = path.of(self._decode_again(data))
+                if position is None:
+                    position = path.of(message.data)  # the callback may have added one
+            if self._advance(data, position):
                 return
 
     def _describe(self, message: M) -> str:
