@@ -21,7 +21,7 @@ else:  # websockets 15
     from websockets.uri import Proxy
     from websockets.uri import parse_proxy as _parse_proxy
 
-__all__ = ["Proxy", "parse_proxy", "parse_uri", "require_methods"]
+__all__ = ["Proxy", "parse_proxy", "parse_uri", "require_attributes", "require_methods"]
 
 T = TypeVar("T", WebSocketURI, Proxy)
 
@@ -30,19 +30,21 @@ def require_methods(base: type, *names: str) -> None:
     """
     Check that a library's class has the undocumented methods that pydrm overrides or calls.
 
-    If the library renames one, Python raises no error: the override is never called, and its guard is skipped.
+    If the library renames one, Python raises no error: the override is never called, and a guard may be skipped.
 
     Raises:
         ImportError: A method is missing.
     """
     for name in names:
         if not callable(getattr(base, name, None)):
-            library = base.__module__.partition(".")[0]
-            version = getattr(sys.modules[library], "__version__", "of this version")
-            raise ImportError(
-                f"{library} {version} is not supported: it has no {base.__name__}.{name}, which pydrm needs to guard "
-                "its connections. Install a version that pydrm's requirements allow"
-            )
+            raise _unsupported(base, name)
+
+
+def require_attributes(base: type, instance: object, *names: str) -> None:
+    """Like `require_methods`, for private attributes that the constructor of *base* should have set on *instance*."""
+    for name in names:
+        if not hasattr(instance, name):
+            raise _unsupported(base, name)
 
 
 def parse_uri(url: str) -> WebSocketURI:
@@ -53,6 +55,15 @@ def parse_uri(url: str) -> WebSocketURI:
 def parse_proxy(url: str) -> Proxy:
     """Parse a proxy URL. Raises InvalidProxy and ValueError."""
     return _with_decoded_credentials(_parse_proxy(url), url)
+
+
+def _unsupported(base: type, name: str) -> ImportError:
+    library = base.__module__.partition(".")[0]
+    version = getattr(sys.modules[library], "__version__", "of this version")
+    return ImportError(
+        f"{library} {version} is not supported: it has no {base.__name__}.{name}, which pydrm needs. Install a version "
+        "that pydrm's requirements allow"
+    )
 
 
 def _with_decoded_credentials(parsed: T, url: str) -> T:

@@ -14,7 +14,7 @@ from redis.exceptions import RedisError
 from pydrm.agent.handles.hold import Hold
 from pydrm.handlers.net.abort import abort, expect_close
 from pydrm.handlers.net.dial import dial
-from pydrm.handlers.net.libraries import require_methods
+from pydrm.handlers.net.libraries import require_attributes, require_methods
 from pydrm.handlers.net.read_buffer import share_read_buffer
 from pydrm.handlers.net.tls import TlsContexts
 from pydrm.handlers.redis.server import RedisAddress
@@ -48,9 +48,14 @@ class GuardedConnection(Connection):
             # Python 3.11. The callers limit the handshake and each reply themselves.
             socket_timeout=None,
         )
+        # `_connect` hands its streams over in these. Otherwise every server would look unreachable.
+        require_attributes(Connection, self, "_reader", "_writer")
         self.writer: asyncio.StreamWriter | None = None
         self._stream: _Protocol | None = None
-        self._target, self._hold, self._timeout_s, self._shared = address, hold, timeout_s, shared
+        self._target = address
+        self._hold = hold
+        self._timeout_s = timeout_s
+        self._shared = shared
 
     @property
     def last_received(self) -> str:
@@ -81,7 +86,8 @@ class GuardedConnection(Connection):
         except BaseException:
             sock.close()
             raise
-        self._reader, self._stream = reader, protocol
+        self._stream = protocol
+        self._reader = reader
         self._writer = self.writer = asyncio.StreamWriter(transport, protocol, reader, loop)
 
 

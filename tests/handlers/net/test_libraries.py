@@ -10,11 +10,14 @@ from pathlib import Path
 import aiohttp
 import pytest
 import yaml
+from aiohttp.client_proto import ResponseHandler
+from redis.asyncio.connection import Connection
 
 from pydrm import Resource, ResourceManager
 from pydrm.handlers.net.libraries import parse_proxy, parse_uri
 from pydrm.sources.formats.yaml_loader import load_yaml
 from tests.handlers.self_signed import SelfSigned
+from tests.real_kinds.cluster import with_cluster
 from tests.waiting import until
 
 SECRET = "whsec_" + "A" * 32
@@ -34,6 +37,8 @@ def test_credentials_are_decoded_exactly_once(written: str, meant: tuple[str, st
     [
         ("http.client", "aiohttp", "ClientRequest", "send"),
         ("http.client", "aiohttp", "BaseConnector", "_create_connection"),
+        ("http.client", "aiohttp.client_proto", "ResponseHandler", "pause_reading"),
+        ("http.client", "aiohttp.client_proto", "ResponseHandler", "resume_reading"),
         ("redis.connection", "redis.asyncio.connection", "Connection", "_connect"),
     ],
 )
@@ -45,6 +50,33 @@ def test_a_library_without_the_method_that_a_guard_overrides_is_rejected(
 
     with pytest.raises(ImportError, match=rf"is not supported: it has no {base}\.{method},"):
         importlib.import_module(f"pydrm.handlers.{module}")
+
+
+@pytest.mark.parametrize(
+    ("base", "attribute", "url", "fields"),
+    [
+        (ResponseHandler, "_payload", "http://{}", {"kind": "http_poll", "interval": 1}),
+        (Connection, "_reader", "redis://{}", {"kind": "redis_stream", "streams": "s"}),
+        (Connection, "_writer", "redis://{}", {"kind": "redis_pubsub", "channels": "c"}),
+        (Connection, "_reader", "redis+sentinel://{}/main", {"kind": "redis_stream", "streams": "s"}),
+    ],
+)
+@with_cluster
+async def test_status_names_a_missing_private_attribute(cluster, base, attribute, url, fields, monkeypatch):
+    initialize = base.__init__
+
+    def initialize_without(self, *arguments, **keywords):
+        initialize(self, *arguments, **keywords)
+        delattr(self, attribute)
+
+    monkeypatch.setattr(base, "__init__", initialize_without)
+    address = await cluster.serve_tcp(lambda reader, writer: writer.close())
+    drm = await cluster.start_node(lambda drm: None)
+
+    await drm.add(Resource("r", url=url.format(address), **fields))
+    await until(lambda: drm.resource("r")["origin"])
+
+    assert f"is not supported: it has no {base.__name__}.{attribute}," in drm.resource("r")["detail"]
 
 
 @pytest.mark.parametrize(
