@@ -26,7 +26,7 @@ _CALLBACK_FIELDS = {
 }
 
 # An `on_connect` hook can read messages itself.
-_READING_FIELDS = ("on_message", "on_change", "on_response", "on_connect")
+_READING_FIELDS = ("on_message", "on_change", "on_response", "next_request", "on_connect")
 
 # The time for a starting app to add its other resources, which may use the callback.
 _WARNING_DELAY_S = 3.0

@@ -72,6 +72,17 @@ async def test_websocket_that_only_sends_is_not_reported(cluster, address, case)
     assert cluster.logged("resource.remark") == []
 
 
+@pytest.mark.parametrize("field", ["on_change", "on_response", "next_request"])
+@with_cluster
+async def test_poll_with_any_callback_is_not_reported(cluster, address, field):
+    drm = await cluster.start_node(register)
+
+    await drm.add(HttpPoll("btc", url=f"http://{address}", interval=60, **{field: "trades"}))
+    await asyncio.sleep(10)
+
+    assert cluster.logged("resource.remark") == []
+
+
 @pytest.mark.parametrize(("ending", "warnings"), [("nothing", 1), ("waits", 0), ("stops", 0), ("raises", 0)])
 @with_cluster
 async def test_block_that_ends_right_after_add_is_reported(cluster, address, ending, warnings):

@@ -58,6 +58,7 @@ async def test_backlog_that_is_left_in_the_sdk_is_logged(cluster, blocks):
 
     (warning,) = cluster.logged("callback.abandoned")
     assert handled < 1000 and "at least" in warning
+    assert "may be lost" in warning
 
 
 @with_cluster
