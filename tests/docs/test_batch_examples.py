@@ -49,7 +49,7 @@ def test_only_a_rejected_order_is_a_permanent_error(page, pydrm_message, error, 
 
 
 def test_plain_function_takes_blocking_messages(page, pydrm_message):
-    page.update(Review=mock.Mock(side_effect=dict), analyze=dict)
+    page.update(Review=mock.Mock(side_effect=dict), analyze=dict, connection=mock.Mock())
     reviews = [{"stars": 1}, {"stars": 5}]
 
     page["save_reviews"]([pydrm_message(review).blocking() for review in reviews])
