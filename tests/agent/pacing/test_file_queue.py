@@ -32,6 +32,24 @@ async def test_burst_of_starts_uses_up_the_counted_descriptors():
         start.cancel()
 
 
+@pytest.mark.usefixtures("room_for_three")
+@in_virtual_time
+async def test_cancelled_starts_take_no_descriptors():
+    queue = FileQueue(LoopClock(), may_raise=False)
+    starts = [asyncio.create_task(queue.enter(token, print)) for token in range(7)]
+    await asyncio.sleep(0)
+
+    for start in starts[3:6]:
+        start.cancel()
+    for token in range(3):
+        queue.started(token)
+    running = asyncio.create_task(queue.run())
+    await asyncio.sleep(0.01)
+
+    assert starts[6].done()
+    running.cancel()
+
+
 @in_virtual_time
 async def test_handle_lacks_files_only_while_it_waits_after_the_report(monkeypatch):
     limit, reports = file_limit.FileLimit(), []
