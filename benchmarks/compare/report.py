@@ -27,6 +27,7 @@ class Report:
         self._baseline = baseline
         self._lines = [["row", "n", *(metric.title for metric in FEED_METRICS + APP_METRICS)]]
         self._failures: list[str] = []
+        self._skipped: list[str] = []
 
     def add(self, row: Row, comparison: Comparison) -> None:
         """Add a line for each feed. The first also has the figures of the whole app."""
@@ -47,13 +48,16 @@ class Report:
 
     def baseline_failed(self, row: Row, error: Exception) -> None:
         """Note a row that the baseline cannot run, for example because it lacks the kind."""
-        self._failures.append(f"{row.name} is not compared, because it failed on {self._baseline}: {error}")
+        self._skipped.append(row.name)
+        self._failures.append(f"{row.name} is skipped, because it failed on {self._baseline}: {error}")
 
     def __str__(self) -> str:
         widths = [max(map(len, column)) for column in zip(*self._lines, strict=True)]
         lines = [self._lines[0], ["-" * width for width in widths], *self._lines[1:]]
         table = "\n".join(f"| {' | '.join(map(str.ljust, line, widths))} |" for line in lines)
         verdict = f"Rows compared: {self.compared}. Worse than {self._baseline}: {', '.join(self.worse) or 'none'}."
+        if self._skipped:
+            verdict += f" Skipped: {', '.join(self._skipped)}."
         return "\n\n".join([f"{self._baseline} → {self._subject}", table, *self._failures, verdict])
 
 
