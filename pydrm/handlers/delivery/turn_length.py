@@ -1,8 +1,9 @@
 """
-`TurnLength`: how long the callbacks' next turn lasts, so that they and a busy application each get half of the loop.
+`TurnLength`: how long the callbacks' next turn lasts. The application comes first, but must not starve its feeds.
 
-A saturated app may run for 300 ms in each *gap* between two turns. Turns of 20 ms would then leave 6% of the loop to
-all feeds. So while callbacks wait, a turn lasts as long as the recent gaps did.
+A request waits for a turn at each of its awaits, so turns are short. But a saturated app may run for 300 ms in each
+*gap* between two turns, and turns of 20 ms would then leave 6% of the loop to all feeds. So beside long gaps, the turns
+grow until callbacks have about a fifth of it. Decision 0050 has the trade-off.
 
 An idle app must keep its short pauses, though, and two things make it look busy:
 
@@ -18,7 +19,15 @@ from collections import deque
 # Short enough for the app's requests, and long enough that a thousand quick callbacks share one yield.
 TURN_S = 0.02
 
-TURN_MAX_S = 0.5
+# An app at 80% load needs this long for the requests of one short turn and its gap. Up to here, turns don't grow.
+_LONG_GAP_S = 4 * TURN_S
+
+# A turn grows by this part of the rest of the gap. Requests pile up during a turn and lengthen the next gap, so with
+# a larger part, the turns would stay long after a spike.
+_GROWTH = 0.4
+
+# The turns reach this length whenever the app needs more of the loop than they leave it.
+TURN_MAX_S = 0.1
 
 _GAPS_KEPT = 15
 
@@ -49,7 +58,8 @@ class TurnLength:
         self._gaps_s.append(gap_s)
         self._turns += 1
         if len(self._gaps_s) > 1:
-            self.usual_s = min(max(self._quietest_gap_s(), TURN_S), TURN_MAX_S)
+            excess_s = max(self._quietest_gap_s() - _LONG_GAP_S, 0.0)
+            self.usual_s = min(TURN_S + _GROWTH * excess_s, TURN_MAX_S)
         is_short_turn = self._turns % _GAPS_KEPT >= _GAPS_KEPT - _SPAN
         return TURN_S if is_short_turn else self.usual_s
 

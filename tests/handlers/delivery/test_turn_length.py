@@ -1,4 +1,4 @@
-"""Callbacks and a busy app each get half of the loop, and an idle app keeps its short pauses. Counts are exact."""
+"""A saturated app leaves callbacks a fifth of the loop, and an idle app keeps its short pauses. Counts are exact."""
 
 import asyncio
 import itertools
@@ -40,7 +40,7 @@ class Callbacks:
     async def _finish(self, after_s):
         if after_s:
             await asyncio.sleep(after_s)
-        self.clock.advance(2 * CALLBACK_S)
+        self.clock.advance(5 * CALLBACK_S)  # enough for a gap that would lengthen the turns
 
     async def most_calls_in_a_pause(self, total, collects_garbage_at=None):
         """Be an idle app until there were *total* calls."""
@@ -68,15 +68,15 @@ async def saturate(clock, iterations_s, total_s):
         await asyncio.sleep(0)
 
 
-@pytest.mark.parametrize("iterations_s", [[0.125], [0.03], [0.25, 0, 0], [0.3, 0, 0, 0, 0, 0]], ids=str)
+@pytest.mark.parametrize("iterations_s", [[0.125], [0.06], [0.25, 0, 0], [0.6, 0, 0, 0, 0, 0]], ids=str)
 @pytest.mark.parametrize("feeds", [1, 50])
 @with_cluster
-async def test_backlog_and_saturated_app_each_get_about_half(cluster, feeds, iterations_s):
+async def test_saturated_app_leaves_a_backlog_about_a_fifth(cluster, feeds, iterations_s):
     callbacks = await with_backlogs(cluster, "compute", feeds, 2000 // feeds)
 
     await saturate(cluster.clock, iterations_s, total_s=1500 * CALLBACK_S)
 
-    assert 1000 < callbacks.calls < 1600
+    assert 0.18 < callbacks.calls / (1500 + callbacks.calls) < 0.25
 
 
 @with_cluster
@@ -98,10 +98,10 @@ async def test_callbacks_own_work_is_not_mistaken_for_a_busy_app(cluster, callba
 
 @with_cluster
 async def test_spawned_work_does_not_keep_lengthening_the_turns(cluster):
-    """The longest turn would have 122 calls."""
+    """Two of the longest turns would have 50 calls."""
     callbacks = await with_backlogs(cluster, "spawn_a_query", 1, 2000)
 
-    assert await callbacks.most_calls_in_a_pause(2000) < 100
+    assert await callbacks.most_calls_in_a_pause(2000) < 35
 
 
 @pytest.mark.parametrize("at", [2, 3, 4, 20])
@@ -112,7 +112,7 @@ async def test_garbage_collection_lengthens_no_turn(cluster, at):
     assert await callbacks.most_calls_in_a_pause(400, collects_garbage_at=at) <= CALLS_MAX
 
 
-@pytest.mark.parametrize("nodes", [2, 4])
+@pytest.mark.parametrize("nodes", [2, 7])
 @with_cluster
 async def test_nodes_on_one_loop_do_not_lengthen_each_others_turns(cluster, nodes):
     async def deliver_backlog(delay_s):
