@@ -11,12 +11,15 @@ import logging
 import os
 import re
 import socket
+import types
+import zlib
 from unittest import mock
 
 import yarl
 
 import pydrm
-from tests.docs.pages import blocks
+from pydrm.testing.ports import Ports
+from tests.docs.pages import ROOT, blocks
 from tests.real_kinds import cluster as virtual
 from tests.sdks.vendors import Discord, Slack, Telegram
 from tests.waiting import PATIENCE_S
@@ -35,7 +38,7 @@ RECIPES = {
     "discord_recipe": ("docs/websocket-logins.md", "def revoked|def connect_discord"),
 }
 FAKES = {"aiogram": Telegram, "telegram": Telegram, "slack": Slack, "discord": Discord}
-TOKEN_PREFIXES = {"aiogram": "1:", "telegram": "1:", "slack": "xapp-", "discord": ""}
+TOKEN_PREFIXES = {"telegram": "1:", "slack": "xapp-", "discord": ""}
 
 
 def run(scenario, client, names=("ann",), *, in_real_time=False):
@@ -65,11 +68,13 @@ class Bots:
     Attributes:
         ann: The first account.
         stored: The texts in the app's database.
+        edit: Gets the source and the globals of each node's copy of the wrapper, and returns the source to run.
     """
 
     def __init__(self, client, names, cluster):
         self.client = client
         self.stored = []
+        self.edit = lambda source, names: source
         self.database_is_down = False
         self.cleanups = contextlib.AsyncExitStack()
         self.cluster = cluster
@@ -80,10 +85,16 @@ class Bots:
 
     async def start(self, *, on_two_nodes=False):
         """Start node a, and add the resources. A second node, b, is cordoned."""
-        if self.cluster is None:
-            self.drm = pydrm.ResourceManager(cluster="bots", node="a", lease_ttl=60, stall_timeout=60)
-            self._register(self.drm)
-            await self.drm.start()
+        if self.cluster is None and on_two_nodes:
+            peers = {"b": f"127.0.0.1:{self.cleanups.enter_context(Ports()).reserve()}"}
+            b = await self._start_in_real_time("b", peers=peers, bind=peers["b"])
+            self.cleanups.push_async_callback(b.stop)
+            bind = f"127.0.0.1:{self.cleanups.enter_context(Ports()).reserve()}"
+            self.drm = await self._start_in_real_time("a", peers=peers, bind=bind, role="worker")
+            await b.balance()  # as in `start_pair`
+            await b.cordon("b")
+        elif self.cluster is None:
+            self.drm = await self._start_in_real_time("a")
         elif on_two_nodes:
             _, self.drm = await self.cluster.start_pair(self._register)
         else:
@@ -114,6 +125,13 @@ class Bots:
             await self.vendor.send(account)
         await self.until(lambda: all(map(self._is_healthy, accounts)))
 
+    async def _start_in_real_time(self, node, **settings):
+        settings |= {"lease_ttl": 60, "stall_timeout": 60, "even_after": 3600}
+        drm = pydrm.ResourceManager(cluster="bots", node=node, **settings)
+        self._register(drm)
+        await drm.start()
+        return drm
+
     def _is_healthy(self, account):
         row = self.drm.resource(account.name)
         if (row["state"], row["origin"]) != ("open", None):
@@ -129,7 +147,7 @@ class Bots:
 
     def _register(self, drm):
         if self.client in WRAPPERS:
-            load_wrapper(self.client, self.vendor.url, lambda id: f"{id}-a", self._store).set_up(drm)
+            load_wrapper(self.client, self.vendor.url, lambda id: f"{id}-a", self._store, self.edit).set_up(drm)
             return
 
         async def load_token(id):
@@ -149,14 +167,18 @@ class Bots:
         exec(re.sub(r"s://[\w.]+", self.vendor.url.removeprefix("http"), code), self._page)
 
 
-def load_wrapper(kind, url, token_of, store):
-    """Return the example for *kind*, pointed at *url*. *token_of* returns the end of a resource's token."""
+def load_wrapper(kind, url, token_of, store, edit=lambda source, names: source):
+    """Return a copy of the example for *kind*, pointed at *url*. *token_of* returns the end of a resource's token."""
     # httpx rejects the empty file that tests/conftest.py names.
     os.environ.pop("SSL_CERT_FILE", None)
-    example = importlib.import_module(f"examples.sdks.{WRAPPERS[kind]}")
+    path = ROOT / "examples" / "sdks" / f"{WRAPPERS[kind]}.py"
+    example = types.ModuleType(path.stem)
+    exec(compile(edit(path.read_text(), vars(example)), path, "exec"), vars(example))
     example.store = store
 
     async def load_token(id):
+        if kind == "aiogram":  # it tells bots apart by the number in their token
+            return f"{zlib.crc32(id.encode())}:{token_of(id)}"
         return TOKEN_PREFIXES[kind] + token_of(id)
 
     async def load_tokens(id):

@@ -49,6 +49,9 @@ class Nats(Vendor):
         account.sent += 1
         await self.streams.publish(account.name, f"{account.name} {account.sent}".encode())
 
+    async def request(self, subject):
+        return (await self._client.request(subject, timeout=PATIENCE_S)).data.decode()
+
     async def revoke(self, account):
         account.is_revoked = True
         self._configure()
@@ -80,6 +83,7 @@ class Nats(Vendor):
         command = [binary, "--config", str(self._directory / "nats.conf")]
         self._running.enter_context(running(command, self._port, self._directory))
         client = await nats.connect(self.url_for("admin"))
+        self._client = client
         self._running.push_async_callback(client.close)
         self.streams = client.jetstream(timeout=PATIENCE_S)
         await client.subscribe("$JS.ACK.>", cb=self._on_acknowledgement)

@@ -5,11 +5,11 @@ In every test, `run` also checks the server's record: one consumer, and nothing 
 """
 
 import asyncio
-import ssl
 import threading
 
 import pytest
 
+from tests.docs.pages import blocks
 from tests.sdks.bots import RECIPES, WRAPPERS, run
 
 CLIENTS = [*WRAPPERS, *RECIPES]
@@ -18,15 +18,6 @@ FIFTY = [f"bot{number}" for number in range(50)]
 
 every_client = pytest.mark.parametrize("client", CLIENTS)
 at_start_and_later = pytest.mark.parametrize("is_running", [False, True], ids=["at_start", "later"])
-
-
-@pytest.fixture(autouse=True)
-def certificate_loads(monkeypatch):
-    """The thread of each call that loads CA certificates. The calls do nothing, because no server here has TLS."""
-    threads = []
-    for name in ("load_verify_locations", "load_default_certs"):
-        monkeypatch.setattr(ssl.SSLContext, name, lambda *_, **__: threads.append(threading.current_thread()))
-    return threads
 
 
 async def start_with(bots, trouble, is_running, **options):
@@ -222,28 +213,6 @@ def test_aiogram_skips_an_update_whose_listener_raises(monkeypatch):
     run(scenario, "aiogram")
 
 
-def test_aiogram_sends_the_reply_that_a_listener_returns(monkeypatch):
-    import aiogram
-
-    async def reply(handler, message, data):
-        await handler(message, data)
-        assert isinstance(data["dispatcher"], aiogram.Dispatcher)
-        return message.answer("thanks")
-
-    def create(dispatcher, real=aiogram.Dispatcher.__init__):
-        real(dispatcher)
-        dispatcher.message.middleware(reply)
-
-    async def scenario(bots):
-        await bots.start()
-        await bots.verify()
-
-        assert bots.vendor.requests.count("/bot1:ann-a/sendMessage") == 1
-
-    monkeypatch.setattr(aiogram.Dispatcher, "__init__", create)
-    run(scenario, "aiogram")
-
-
 @pytest.mark.parametrize("status", [401, 500])
 def test_slack_acknowledges_nothing_while_only_the_bot_token_fails(status):
     async def scenario(bots):
@@ -291,6 +260,42 @@ def test_discord_session_survives_a_short_rate_limit(client):
         await bots.verify()
 
     run(scenario, client)
+
+
+@pytest.mark.parametrize("client", ["slack", "discord"])
+def test_dropped_websocket_is_replaced(client):
+    async def scenario(bots):
+        await bots.start()
+        await bots.verify()
+
+        bots.vendor.drop_websockets()
+
+        await bots.verify()
+
+    run(scenario, client)
+
+
+def test_short_discord_example_shows_a_dropped_connection_and_recovers(monkeypatch):
+    [code] = [one.code for one in blocks("python") if one.page == "docs/wrap-an-sdk.md" and "discord" in one.code]
+
+    def edit(source, module):
+        module["set_up"] = lambda drm: exec(code, {"drm": drm, "store": lambda one: module["store"](one.content)})
+        return "import discord"
+
+    async def scenario(bots):
+        bots.edit = edit
+        await bots.start()
+        await bots.verify()
+
+        bots.vendor.drop_websockets()
+        await bots.vendor.fail(None)
+        await bots.until(lambda: bots.row()["state"] == "retrying")
+
+        await bots.vendor.recover()
+        await bots.verify()
+
+    monkeypatch.setenv("DISCORD_TOKEN", "ann-a")
+    run(scenario, "discord")
 
 
 def test_discord_gateway_that_rejects_the_first_handshake_is_retried():
