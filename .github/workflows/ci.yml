@@ -51,7 +51,7 @@ jobs:
         if: startsWith(matrix.environment, 'py3')
         run: pip install uv && UV_PYTHON_BIN_DIR=/usr/local/bin uv python install 3.12 3.13 3.14 3.15
       - name: Install micromamba
-        if: matrix.environment == 'kubernetes'
+        if: matrix.environment == 'kubernetes' || matrix.environment == 'sdks'
         uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
