@@ -47,6 +47,7 @@ from pydrm.core.commands.handles import (
     GiveUp,
     HandleRef,
     HandleReport,
+    Postpone,
     RaiseWatermark,
     Release,
     Report,
@@ -210,6 +211,7 @@ class RandomLog:
                 (2, self._add_newer),
                 (3, self._fail),
                 (3, self._blame),
+                (6, self._postpone),
                 (6, self._describe_newer),
                 (0 if protocol_active(self.state.settings, PROTOCOL) else 10, self._join),
                 (0 if protocol_active(self.state.settings, PROTOCOL) else 3, self._raise_protocol),
@@ -518,6 +520,10 @@ class RandomLog:
             Failure(claim.resource, claim.slot, claim.token, "refused", failing_s, self._streak()) for claim in some
         )
         return GiveUp(node.name, node.incarnation, failures, 60_000)
+
+    def _postpone(self) -> Command:
+        node = self._node()
+        return Place() if node is None else Postpone(node.name, node.incarnation, tuple(self._claims(node)))
 
     def _blame(self) -> Command:
         token = self.state.next_number - self.random.choice([0, 0, 100])

@@ -26,6 +26,7 @@ from pydrm.core.commands.handles import (
     GiveUp,
     HandleRef,
     HandleReport,
+    Postpone,
     RaiseWatermark,
     Release,
     Report,
@@ -72,6 +73,8 @@ class Scenario:
         return self.machine.claim("r")
 
     def has_effect(self, command: type[Command], holder: Holder) -> bool:
+        if command is Postpone:  # it needs a move that has begun
+            self.machine.drain("a")
         return bool(self.machine.apply(SAMPLES[command](self, holder)).changes)
 
 
@@ -88,6 +91,7 @@ SAMPLES: dict[type[Command], Callable[[Scenario, Holder], Command]] = {
     AddResources: lambda s, h: AddResources((define("new"),), source=HandleRef(*ref(h))),
     RemoveResources: lambda s, h: RemoveResources(("listed",), source=HandleRef(*ref(h))),
     Release: lambda s, h: Release(*by(h), (HandleRef(*ref(h), b"last"),)),
+    Postpone: lambda s, h: Postpone(*by(h), (HandleRef(*ref(h)),)),
     Report: lambda s, h: Report(*by(h), (HandleReport(*ref(h), Condition.RETRYING, "refused"),)),
     GiveUp: lambda s, h: GiveUp(*by(h), (Failure(*ref(h), "refused"),), 60_000),
     SaveCheckpoints: lambda s, h: SaveCheckpoints(*by(h), (Save(*ref(h), b"next"),)),

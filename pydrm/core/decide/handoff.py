@@ -4,7 +4,7 @@ The handoff table: how each trigger changes an assignment in each phase.
     Rule 1.  A resource leaves a node in only three ways: the node reports that its handle is closed (RELEASED),
              the node's incarnation dies (HOLDER_DIES), or the app force-releases it (FORCED).
     Rule 2.  A release is never cancelled: no cell leads from RELEASING or REMOVING back to HELD under the
-             same token.
+             same token. Only the holder itself can postpone one, because only it knows that it has not begun to close.
     Rule 3.  Placement chooses the next holder once the assignment is WAITING. So the choice is made
              after the old holder has released the resource, among the nodes that are alive at that time.
     Rule 4.  A handle is opened for one revision of a definition. If the definition has changed by the time a target
@@ -20,6 +20,7 @@ and its record are deleted. In `IGNORED` cells the trigger changes nothing.
     HOLDER_DIES    WAITING      HELD by target WAITING or target  gone or target     -          -
     TARGET_DIES    -            HELD           no target          no target          -          -
     MOVED          RELEASING*   -              -                  -                  -          -
+    POSTPONED      -            -              OPENING            -                  -          -
     UPDATED        RELEASING*   RELEASING      -                  - (following)      WAITING    WAITING
     REMOVED        REMOVING     REMOVING       REMOVING           - (no following)   gone       gone
     FORCED         WAITING      HELD by target WAITING or target  gone or target     -          -
@@ -60,6 +61,7 @@ class Trigger(enum.Enum):
     HOLDER_DIES = "holder-dies"
     TARGET_DIES = "target-dies"
     MOVED = "moved"
+    POSTPONED = "postponed"
     UPDATED = "updated"
     REMOVED = "removed"
     FORCED = "forced"
@@ -210,6 +212,7 @@ TABLE: dict[tuple[Phase, Trigger], Cell] = {
     (Phase.HELD, Trigger.HOLDER_DIES): _wait,
     (Phase.HELD, Trigger.TARGET_DIES): IGNORED,
     (Phase.HELD, Trigger.MOVED): _start_moving,
+    (Phase.HELD, Trigger.POSTPONED): IGNORED,
     (Phase.HELD, Trigger.UPDATED): _start_moving,
     (Phase.HELD, Trigger.REMOVED): _remove,
     (Phase.HELD, Trigger.FORCED): _forced(_wait),
@@ -222,6 +225,7 @@ TABLE: dict[tuple[Phase, Trigger], Cell] = {
     (Phase.OPENING, Trigger.HOLDER_DIES): _next_holder,
     (Phase.OPENING, Trigger.TARGET_DIES): _keep_holder,
     (Phase.OPENING, Trigger.MOVED): IGNORED,
+    (Phase.OPENING, Trigger.POSTPONED): IGNORED,
     (Phase.OPENING, Trigger.UPDATED): _release,
     (Phase.OPENING, Trigger.REMOVED): _remove,
     (Phase.OPENING, Trigger.FORCED): _forced(_next_holder),
@@ -234,6 +238,7 @@ TABLE: dict[tuple[Phase, Trigger], Cell] = {
     (Phase.RELEASING, Trigger.HOLDER_DIES): _next_holder,
     (Phase.RELEASING, Trigger.TARGET_DIES): _without_target,
     (Phase.RELEASING, Trigger.MOVED): IGNORED,
+    (Phase.RELEASING, Trigger.POSTPONED): _start_moving,
     (Phase.RELEASING, Trigger.UPDATED): IGNORED,
     (Phase.RELEASING, Trigger.REMOVED): _remove,
     (Phase.RELEASING, Trigger.FORCED): _forced(_next_holder),
@@ -246,6 +251,7 @@ TABLE: dict[tuple[Phase, Trigger], Cell] = {
     (Phase.REMOVING, Trigger.HOLDER_DIES): _next_to_remove,
     (Phase.REMOVING, Trigger.TARGET_DIES): _without_target,
     (Phase.REMOVING, Trigger.MOVED): IGNORED,
+    (Phase.REMOVING, Trigger.POSTPONED): IGNORED,
     (Phase.REMOVING, Trigger.UPDATED): IGNORED,
     (Phase.REMOVING, Trigger.REMOVED): IGNORED,
     (Phase.REMOVING, Trigger.FORCED): _forced(_force_removed),
@@ -258,6 +264,7 @@ TABLE: dict[tuple[Phase, Trigger], Cell] = {
     (Phase.WAITING, Trigger.HOLDER_DIES): IGNORED,
     (Phase.WAITING, Trigger.TARGET_DIES): IGNORED,
     (Phase.WAITING, Trigger.MOVED): IGNORED,
+    (Phase.WAITING, Trigger.POSTPONED): IGNORED,
     (Phase.WAITING, Trigger.UPDATED): _update_waiting,
     (Phase.WAITING, Trigger.REMOVED): _gone,
     (Phase.WAITING, Trigger.FORCED): IGNORED,
@@ -270,6 +277,7 @@ TABLE: dict[tuple[Phase, Trigger], Cell] = {
     (Phase.SUSPENDED, Trigger.HOLDER_DIES): IGNORED,
     (Phase.SUSPENDED, Trigger.TARGET_DIES): IGNORED,
     (Phase.SUSPENDED, Trigger.MOVED): IGNORED,
+    (Phase.SUSPENDED, Trigger.POSTPONED): IGNORED,
     (Phase.SUSPENDED, Trigger.UPDATED): _wait,
     (Phase.SUSPENDED, Trigger.REMOVED): _gone,
     (Phase.SUSPENDED, Trigger.FORCED): IGNORED,

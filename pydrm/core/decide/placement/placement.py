@@ -24,6 +24,8 @@ from itertools import chain, islice
 
 from msgspec.structs import replace
 
+from pydrm.core.commands.handles import Postpone
+from pydrm.core.decide.decision import Decision, current
 from pydrm.core.decide.draft import Draft
 from pydrm.core.decide.handoff import Trigger
 from pydrm.core.decide.placement.candidates import Candidates
@@ -42,8 +44,9 @@ from pydrm.core.decide.placement.rebalance_delay import waits
 from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.changes import Cause, Change
-from pydrm.core.state.records.assignments import Assignment, Holder, Phase
+from pydrm.core.state.records.assignments import Assignment, AssignmentKey, Holder, Phase
 from pydrm.core.state.records.nodes import NodeState
+from pydrm.core.state.responses import Done, Rejected
 from pydrm.core.state.state import State
 
 STEP_ASSIGNMENTS_MAX = 500
@@ -155,6 +158,45 @@ STAGES: tuple[Stage, ...] = (sweep, reclaim, place, balance)
 def unfinished(state: State) -> bool:
     """Return whether a stage stopped at its limit with work left. If so, a node should propose `Place`."""
     return bool(state.event_store.cleanups) or any(stage(state, 1) for stage in STAGES)
+
+
+def decide_postpone(state: State, command: Postpone) -> Decision:
+    """
+    Choose the next holders of moving resources now, as `place` would after their release. Since protocol 9.
+
+    Each then stays open until its next holder is ready. One that no other node would get is left as it is.
+    """
+    node = current(state, command.node, command.incarnation)
+    if isinstance(node, Rejected):
+        return Decision(node)
+    candidates = Candidates(state)
+    if not candidates.nodes or _recovers(state):
+        return Decision(Done())
+    draft = Draft(state)
+    loads = candidates.track(loads_of(state, candidates))
+    for handle in command.handles:
+        key = (handle.resource, handle.slot)
+        own = draft.held_by((node.name, node.incarnation), key, handle.token)
+        if own is None or draft.touched(key) or not may_postpone(state, key, handle.token):
+            continue
+        assignment, holder = own
+        name = candidates.choose(loads, assignment, "")
+        if name is None or name == node.name:
+            continue
+        loads.add(name, assignment.weight, candidates.kind_of(assignment))
+        target = Holder(name, candidates.nodes[name].incarnation, draft.number(), holder.revision)
+        draft.apply_trigger(key, Trigger.POSTPONED, Cause.POSTPONED, target=target)
+    return Decision(Done(), tuple(draft.changes))
+
+
+def may_postpone(state: State, key: AssignmentKey, token: int) -> bool:
+    """Return whether *token* is being released only for a move, whose next holder is undecided. Thread-safe."""
+    assignment = state.assignments.get(key)
+    record = state.records.get(key[0])
+    if assignment is None or record is None or assignment.holder is None or assignment.holder.token != token:
+        return False
+    is_unchanged = record.suspension is None and record.revision == assignment.holder.revision
+    return is_unchanged and assignment.phase is Phase.RELEASING and assignment.target is None
 
 
 def _recovers(state: State) -> bool:

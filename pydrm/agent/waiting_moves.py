@@ -1,0 +1,153 @@
+"""
+Keeps a moving connection open at a rate limit that nobody has configured, until its next holder may connect.
+
+The state machine does that by itself if it knows of a budget or a cooldown when the move begins
+(`may_wait_to_connect`). But usually the first moves are what reveals the limit, and the others are decided by then.
+
+    Rule 1.  If there are signs of a limit when a working connection's turn to close comes, its holder asks the cluster
+             to choose the next holder first (`Postpone`). A false alarm costs two commits.
+    Rule 2.  The next holder decides how long the move waits; see `pacing.arrivals`.
+    Rule 3.  A stopping node gives back the connections that it was going to take, and closes its own in time to
+             finish within `drain_timeout`.
+
+A group with a budget for connects or sessions is exempt from rules 2 and 3, because that budget paces its moves.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+
+from pydrm.agent.budgets.limiter import Limiter
+from pydrm.agent.handles.handle import Handle
+from pydrm.agent.handles.traits import traits_of
+from pydrm.agent.local_node import LocalNode
+from pydrm.agent.pacing.arrivals import Arrivals
+from pydrm.agent.reports.report_queue import ReportQueue
+from pydrm.core.command_table import supports
+from pydrm.core.commands.handles import HandleRef, Postpone
+from pydrm.core.decide.budgets import scope_name
+from pydrm.core.decide.placement.placement import may_postpone
+from pydrm.core.state.records.assignments import Assignment, AssignmentKey, Condition, Phase
+from pydrm.core.state.records.definitions import Record
+
+# This many connections that worked here and then failed on their next holders are a sign of a limit.
+_FAILED_HANDOFFS = 4
+# The time that a stop reserves for committing its last releases.
+_RELEASE_S = 1.0
+
+
+class WaitingMoves:
+    """
+    Runs on the application's event loop.
+
+    Args:
+        reconcile: Called with the assignments that the agent must look at again.
+    """
+
+    def __init__(self, node: LocalNode, limiter: Limiter, reconcile: Callable[[Iterable[AssignmentKey]], None]) -> None:
+        self.arrivals = Arrivals(node.random)
+        self._node = node
+        self._limiter = limiter
+        self._reconcile = reconcile
+        self._is_stopping = self._is_overdue = False
+        self._declined: set[int] = set()
+        self._requests: ReportQueue[HandleRef] = ReportQueue(
+            node,
+            command=lambda handles: Postpone(node.name, node.incarnation, handles),
+            is_due=lambda handle: True,
+            on_done=self._decided,
+        )
+
+    async def run(self) -> None:
+        """Propose postponements until cancelled."""
+        await self._requests.run()
+
+    async def stop_by(self, hand_over_by: float) -> None:
+        """End the waits of a stopping node: for incoming connections now, and for its own as late as possible."""
+        self._is_stopping = True
+        self._reconcile(self._waiting())
+        settings = self._node.settings
+        latest_s = settings.drain_timeout_s - settings.close_timeout_s - _RELEASE_S
+        await self._node.clock.sleep(max(latest_s, hand_over_by - self._node.clock.now()))
+        self._is_overdue = True
+        self._reconcile(self._waiting())
+
+    def postpone(self, handle: Handle, failed_handoffs: int) -> bool:
+        """Ask to keep *handle* open if its third party seems to have a limit (rule 1), and return whether it stays."""
+        state = self._node.cluster.state
+        if self._requests.holds(handle.token):
+            return True
+        if failed_handoffs < _FAILED_HANDOFFS and not self._limiter.is_slowed(handle.token):
+            return False
+        if self._is_overdue or handle.token in self._declined or not supports(state.settings, Postpone):
+            return False
+        if not may_postpone(state, handle.key, handle.token):
+            return False
+        self._requests.put(HandleRef(*handle.key, handle.token))
+        return True
+
+    def is_arrival(self, assignment: Assignment, record: Record, token: int, third_party: str) -> bool:
+        """Return whether the handle with *token* must wait for its turn in `arrivals` (rule 2)."""
+        if not self._waits(assignment, record):
+            return False
+        if self._limiter.cooldowns.is_active(scope_name(assignment.resource, third_party)):
+            return False  # it would keep other customers out of the window until its own cooldown ends
+        assert assignment.holder is not None and assignment.target is not None
+        # An operator has asked for a manual move, and is waiting for it.
+        is_manual = bool(assignment.previous)
+        return assignment.target.token == token and assignment.holder.condition is Condition.OPEN and not is_manual
+
+    def queue_arrival(self, assignment: Assignment, token: int, third_party: str) -> None:
+        group = assignment.group
+        # The next holder is also chosen first under a limit per node, and without a group during anyone's cooldown.
+        expects_limit = bool(group) and group not in self._node.cluster.state.per_node
+        self.arrivals.queue(assignment.key, token, (third_party, group), expects_limit=expects_limit)
+
+    def must_release(self, assignment: Assignment, record: Record) -> bool:
+        """Return whether this node is stopping, and must end its part in a waiting move now (rule 3)."""
+        if not self._is_stopping or not self._waits(assignment, record):
+            return False
+        assert assignment.target is not None
+        return self._is_overdue or assignment.target.node == self._node.name
+
+    def changed(self, handle: Handle) -> None:
+        """Tell `arrivals` about the condition of *handle*."""
+        now = self._node.clock.now()
+        if handle.condition is Condition.READY:
+            self.arrivals.ready(handle.key, now)
+        elif handle.condition is Condition.RETRYING and (limit := self._limiter.rejected_at(handle.token)):
+            self.arrivals.rejected(handle.key, limit, now)
+        elif handle.settled:
+            self.arrivals.settled(handle.key, now)
+
+    def gone(self, handle: Handle) -> None:
+        self._requests.withdraw(handle.token)
+        self._declined.discard(handle.token)
+
+    def _waits(self, assignment: Assignment, record: Record) -> bool:
+        """Return whether a connection stays on its holder until another node is ready, and no budget paces that."""
+        holder, target = assignment.holder, assignment.target
+        if assignment.phase is not Phase.OPENING or holder is None or target is None or holder.node == target.node:
+            return False
+        if record.definition.overlap or not traits_of(record.definition.kind).has_connection:
+            return False
+        budget = self._node.cluster.state.budgets.get(assignment.group)
+        return budget is None or not (budget.connects_per_s or budget.sessions_per_day)
+
+    def _decided(self, handles: Sequence[HandleRef]) -> None:
+        for handle in handles:
+            # No other node could take it, so it closes as planned.
+            if may_postpone(self._node.cluster.state, (handle.resource, handle.slot), handle.token):
+                self._declined.add(handle.token)
+        self._reconcile([(handle.resource, handle.slot) for handle in handles])
+
+    def _waiting(self) -> list[AssignmentKey]:
+        state = self._node.cluster.state
+        mine = map(state.assignments.get, state.held_by(self._node.name, self._node.incarnation))
+        return [one.key for one in mine if one is not None and one.phase is Phase.OPENING]
+
+
+def connected_to(handle: Handle) -> str:
+    """Return the third party to which *handle* has a working connection, or ""."""
+    has_connection = handle.hold is not None and traits_of(handle.hold.resource.kind).has_connection
+    return handle.third_party if has_connection and handle.works else ""
