@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from pydrm.agent.budgets.limiter import Limiter
 from pydrm.agent.handles.handle import Handle
+from pydrm.agent.handles.table import HandleTable
 from pydrm.agent.handles.traits import traits_of
 from pydrm.agent.local_node import LocalNode
 from pydrm.agent.pacing.arrivals import Arrivals
@@ -44,9 +45,16 @@ class WaitingMoves:
         reconcile: Called with the assignments that the agent must look at again.
     """
 
-    def __init__(self, node: LocalNode, limiter: Limiter, reconcile: Callable[[Iterable[AssignmentKey]], None]) -> None:
+    def __init__(
+        self,
+        node: LocalNode,
+        handles: HandleTable,
+        limiter: Limiter,
+        reconcile: Callable[[Iterable[AssignmentKey]], None],
+    ) -> None:
         self.arrivals = Arrivals(node.random)
         self._node = node
+        self._handles = handles
         self._limiter = limiter
         self._reconcile = reconcile
         self._is_stopping = self._is_overdue = False
@@ -136,8 +144,9 @@ class WaitingMoves:
 
     def _decided(self, handles: Sequence[HandleRef]) -> None:
         for handle in handles:
-            # No other node could take it, so it closes as planned.
-            if may_postpone(self._node.cluster.state, (handle.resource, handle.slot), handle.token):
+            key = (handle.resource, handle.slot)
+            if key in self._handles and may_postpone(self._node.cluster.state, key, handle.token):
+                # No other node would get it, so it closes as planned.
                 self._declined.add(handle.token)
         self._reconcile([(handle.resource, handle.slot) for handle in handles])
 

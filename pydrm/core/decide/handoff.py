@@ -29,7 +29,7 @@ and its record are deleted. In `IGNORED` cells the trigger changes nothing.
     RESUMED        -            -              -                  -                  -          WAITING
 
     * OPENING if a target must first open the resource (overlap) or become ready to (see `may_wait_to_connect`).
-      OPENED means that the target has done so.
+      OPENED means that the target has done so, or that the holder has no connection left to keep open.
 
     While the record is suspended, WAITING in this table means SUSPENDED, and a target that becomes the holder has to
     release the resource too.
