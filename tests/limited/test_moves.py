@@ -7,6 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from pydrm import Websocket
+from pydrm.core.commands.budgets import HoldBack
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.records.assignments import Phase
 from tests.limited.clients import DRAIN_TIMEOUT_S, Nodes, wait_while
@@ -129,6 +130,21 @@ def test_rejected_customer_holds_up_no_other(nodes, has_group):
 
     assert result.rejected > 0
     assert result.closed == 0
+
+
+def test_moves_do_not_queue_behind_resources_in_their_own_cooldowns():
+    async def scenario(trial, provider, client):
+        await open_all(provider, client)
+        incarnation = client.nodes["a"].agent.incarnation
+        spent = [id for id in provider.names if client.claim(id).node == "a"][-20:]
+        for id in spent:
+            client.do(HoldBack("a", incarnation, f"{id}@{HOST}", 3_600_000))
+        client.do(HoldBack("a", incarnation, HOST, 1000))
+        client.drain("a")
+        await asyncio.sleep(10)
+        assert {one.resource for one in waiting(client)} == set(spent)
+
+    assert Trial(scenario, count=90, fields=OWN_CREDENTIALS).run().closed == 0
 
 
 @pytest.mark.parametrize(("limits", "protocol"), [([], Since.POSTPONE_MOVES), ([LIMIT], Since.POSTPONE_MOVES - 1)])
