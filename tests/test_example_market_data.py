@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import re
+import runpy
 import sqlite3
 import subprocess
 import sys
@@ -11,7 +12,7 @@ import aiohttp
 import pytest
 
 from examples.market_data.demo import NODES, Demo
-from pydrm import Client
+from pydrm import Client, Temporary
 from pydrm.testing.ports import Ports
 from tests.docs.pages import ROOT
 from tests.waiting import PATIENCE_S, until
@@ -42,21 +43,37 @@ def test_demo_misses_nothing():
     assert re.fullmatch(r"news: ([1-9]\d+) sent, \1 stored, 0 missed", news)
 
 
+def test_only_an_unknown_symbol_is_skipped(monkeypatch):
+    for name, value in {"EXCHANGE_URL": "ws://127.0.0.1", "DATABASE": ":memory:", "PYDRM_NODE": "a"}.items():
+        monkeypatch.setenv(name, value)
+    recorder = runpy.run_module("examples.market_data.recorder")
+    error = '{"type": "error", "code": "forbidden", "symbol": "BTC", "reason": "not in your plan"}'
+
+    with pytest.raises(Temporary, match="not in your plan"):
+        asyncio.run(recorder["handle"](error, {"BTC": ["BTC"]}))
+
+    assert recorder["unknown"] == set()
+
+
 def test_nothing_is_missed_in_a_rolling_restart_a_database_outage_and_kills(tmp_path):
     async def scenario(demo):
         async with demo.running():
             await demo.set_symbols("BTC", "XRP")
             await demo.holders()
-            await demo.set_symbols("BTC", "SOL")
+            await demo.set_symbols("BTC", "SOL", "LUNA")
             await demo.holders()
+            await until(lambda: any(symbol == "LUNA" for symbol, _, _ in demo.exchange.trades))
+            demo.exchange.delist("LUNA")
             await rolling_restart(demo)
+            await drop_a_connection(demo)
             await database_outage(demo)
             await kill_holders(demo)
             await demo.finish()
 
         assert sorted(await demo.database.query("select * from trades")) == sorted(demo.exchange.trades)
         assert sorted(await demo.database.query("select * from news")) == demo.exchange.news
-        assert {symbol for symbol, _, _ in demo.exchange.trades} == {"BTC", "XRP", "SOL"}
+        assert {symbol for symbol, _, _ in demo.exchange.trades} == {"BTC", "XRP", "SOL", "LUNA"}
+        assert any("ERROR skipping LUNA: delisted" in demo.log(name) for name in NODES)
 
     with Ports() as ports:
         asyncio.run(scenario(Demo(tmp_path, ports)))
@@ -69,6 +86,14 @@ async def rolling_restart(demo):
         assert await exit_code(demo, name) == 0
         demo.start(name)
     await all_ready(demo)
+
+
+async def drop_a_connection(demo):
+    await demo.holders()
+    socket = next(iter(demo.exchange.subscribers))
+    socket.transport.abort()
+    await until(lambda: socket not in demo.exchange.subscribers)
+    await demo.holders()
 
 
 async def database_outage(demo):

@@ -106,9 +106,10 @@ class Demo:
     async def holders(self, without: str = "") -> list[str]:
         """Wait until two nodes other than *without* have one connection each, with all symbols. Return their names."""
         subscribers = self.exchange.subscribers.values()
+        listed = self._symbols - self.exchange.delisted
 
         def is_settled() -> bool:
-            ready = {client for client, symbols in subscribers if symbols == self._symbols and client != without}
+            ready = {client for client, symbols in subscribers if symbols == listed and client != without}
             return len(ready) == len(subscribers) == 2
 
         await until(is_settled)

@@ -31,13 +31,21 @@ class Exchange:
     Attributes:
         trades: The symbol, id and price of every trade.
         news: The sequence number and text of every headline.
+        delisted: A request that subscribes to one of these symbols is rejected as a whole.
     """
 
     def __init__(self) -> None:
         self.trades: list[tuple[str, int, str]] = []
         self.news: list[tuple[int, str]] = []
         self.subscribers: dict[ServerConnection, Subscriber] = {}
+        self.delisted: set[str] = set()
         self._trading: set[str] = set()
+
+    def delist(self, symbol: str) -> None:
+        self.delisted.add(symbol)
+        self._trading.discard(symbol)
+        for subscriber in self.subscribers.values():
+            subscriber.symbols.discard(symbol)
 
     async def run(self) -> None:
         """Publish a headline and a trade of each symbol on every tick."""
@@ -67,6 +75,10 @@ class Exchange:
             async for text in socket:
                 await asyncio.sleep(SUBSCRIBE_DELAY_S)
                 request = json.loads(text)
+                if unknown := self.delisted.intersection(request.get("subscribe", [])):
+                    error = {"type": "error", "code": "unknown_symbol", "symbol": min(unknown), "reason": "delisted"}
+                    await socket.send(json.dumps(error))
+                    continue
                 for symbols in (subscriber.symbols, self._trading):
                     symbols.update(request.get("subscribe", []))
                     symbols.difference_update(request.get("unsubscribe", []))

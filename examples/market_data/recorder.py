@@ -24,6 +24,10 @@ EXCHANGE_URL = os.environ["EXCHANGE_URL"]
 BUFFER_TRADES_MAX = 500_000
 BATCH_TRADES_MAX = 5000
 REQUEST_PAUSE_S = 0.5  # exchanges limit a client's messages, and count pings and pongs too
+UNKNOWN_SYMBOL_RETRY_S = 600
+
+# A connection's symbols. Each maps to all the symbols of its request.
+Subscribed = dict[str, list[str]]
 
 trades = [
     Websocket(
@@ -53,6 +57,7 @@ logger = logging.getLogger("recorder")
 # These belong to the process. The buffer survives a lost lease, and the symbols survive a database outage.
 buffer: asyncio.Queue[Trade] = asyncio.Queue(BUFFER_TRADES_MAX)
 wanted: frozenset[str] = frozenset()
+unknown: set[str] = set()  # the symbols that the exchange has recently rejected
 
 
 @drm.on_message("news", on_error="retry", batch=1000)
@@ -63,42 +68,61 @@ async def store_news(messages: list[Message]) -> None:
 @drm.on_connect("trades")
 async def subscribe(connect: Connect) -> AsyncIterator[None]:
     """Subscribe before the `yield`, because the old connection closes as soon as this one is open."""
+    subscribed: Subscribed = {}
+    connect.state["subscribed"] = subscribed
     socket = await connect.open()
-    symbols = wanted
-    await socket.send({"subscribe": sorted(symbols)})
-    while not await handle(await socket.receive()):
-        pass  # trades can arrive before the confirmation
+    while request := next_request(subscribed):
+        await socket.send(request)
+        while not await handle(await socket.receive(), subscribed):
+            pass  # trades can arrive before the response
+        await asyncio.sleep(REQUEST_PAUSE_S)
     async with asyncio.TaskGroup() as tasks:
-        task = tasks.create_task(follow_changes(socket, symbols))
+        task = tasks.create_task(follow_changes(socket, subscribed))
         yield
         task.cancel()
 
 
-async def follow_changes(socket: Socket, subscribed: frozenset[str]) -> None:
+async def follow_changes(socket: Socket, subscribed: Subscribed) -> None:
     while True:
+        if request := next_request(subscribed):
+            await socket.send(request)
         await asyncio.sleep(REQUEST_PAUSE_S)
-        if removed := subscribed - wanted:
-            await socket.send({"unsubscribe": sorted(removed)})
-            subscribed -= removed
-        elif added := wanted - subscribed:
-            await socket.send({"subscribe": sorted(added)})
-            subscribed |= added
+
+
+def next_request(subscribed: Subscribed) -> dict[str, list[str]] | None:
+    """Return the next request, if any, and record its effect in *subscribed*."""
+    if removed := sorted(set(subscribed) - wanted):
+        for symbol in removed:
+            del subscribed[symbol]
+        return {"unsubscribe": removed}
+    if added := sorted(wanted - unknown - set(subscribed)):
+        subscribed.update(dict.fromkeys(added, added))
+        return {"subscribe": added}
+    return None
 
 
 @drm.on_message("trades")
 async def on_trade(message: Message) -> None:
-    await handle(message.data)
+    await handle(message.data, message.state["subscribed"])
 
 
-async def handle(text: str) -> bool:
-    """Handle a message, and return whether it confirms a request. Waits while the buffer is full."""
+async def handle(text: str, subscribed: Subscribed) -> bool:
+    """Handle a message, and return whether it is the response to a request. Waits while the buffer is full."""
     data = json.loads(text, parse_float=Decimal)  # decode="json" would round the prices
-    if data["type"] == "error":
-        raise Temporary(f"request rejected: {data['reason']}", origin="third_party")
-    if data["type"] == "trade":
-        # Convert here, so that a malformed trade fails alone instead of blocking its batch.
-        await buffer.put(Trade(str(data["symbol"]), int(data["id"]), Decimal(data["price"])))
-    return data["type"] == "confirmed"
+    match data:
+        case {"type": "trade"}:
+            # Convert here, so that a malformed trade fails alone instead of blocking its batch.
+            await buffer.put(Trade(str(data["symbol"]), int(data["id"]), Decimal(data["price"])))
+        case {"code": "unknown_symbol", "symbol": symbol} if symbol in subscribed:
+            logger.error("skipping %s: %s", symbol, data["reason"])
+            unknown.add(symbol)
+            asyncio.get_running_loop().call_later(UNKNOWN_SYMBOL_RETRY_S, unknown.discard, symbol)
+            # The whole request has failed, so its other symbols need a new one.
+            for other in subscribed[symbol]:
+                subscribed.pop(other, None)
+        case {"type": "error"}:
+            raise Temporary(f"request rejected: {data['reason']}", origin="third_party")
+    return data["type"] in ("confirmed", "error")
 
 
 async def write_trades() -> None:

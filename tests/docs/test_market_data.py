@@ -8,6 +8,7 @@ import zlib
 from collections import Counter
 from decimal import Decimal
 
+import pytest
 from aiohttp import WSMsgType, web
 
 from pydrm import Resource, Temporary, Websocket
@@ -24,6 +25,7 @@ class Exchange:
 
     Attributes:
         gaps: The symbols that have lost their last connection.
+        errors: For some symbols, the response to a request that subscribes to them.
     """
 
     def __init__(self):
@@ -34,6 +36,18 @@ class Exchange:
         self.trades = []
         self.may_confirm = asyncio.Event()
         self.may_confirm.set()
+        self.errors = {}
+        self._transports = {}
+
+    def delist(self, *symbols):
+        for symbol in symbols:
+            self.errors[symbol] = {"code": "unknown_symbol", "symbol": symbol, "reason": "delisted"}
+
+    async def drop_connections(self):
+        dropped = set(self.subscriptions)
+        for socket in dropped:
+            self._transports[socket].abort()
+        await until(lambda: dropped.isdisjoint(self.subscriptions))
 
     def copies(self):
         return Counter(symbol for symbols in self.subscriptions.values() for symbol in symbols)
@@ -52,6 +66,7 @@ class Exchange:
         await socket.prepare(request)
         self.connections += 1
         self.subscriptions[socket] = set()
+        self._transports[socket] = request.transport
         arrivals = []
         try:
             async for frame in socket:
@@ -70,9 +85,10 @@ class Exchange:
         return socket
 
     async def _respond(self, socket, request):
-        if "TYPO" in request.get("subscribe", []):
-            await socket.send_json({"type": "error", "reason": "unknown symbol"})
-            return
+        for symbol in request.get("subscribe", []):
+            if symbol in self.errors:
+                await socket.send_json({"type": "error", **self.errors[symbol]})
+                return
         self.subscriptions[socket].update(request.get("subscribe", []))
         self.subscriptions[socket].difference_update(request.get("unsubscribe", []))
         await self.may_confirm.wait()
@@ -121,7 +137,7 @@ class App:
         def register(drm):
             page["drm"] = drm
             exec(self._code.replace("wss://feed.example.com", self._url), page)
-            for job in ("refresh_symbols", "watch_symbols", "write_trades"):
+            for job in ("watch_symbols", "write_trades"):
                 if runs_tasks and job in page:
                     self._cluster.cleanups.callback(asyncio.create_task(page[job]()).cancel)
 
@@ -144,7 +160,8 @@ class App:
         return [Resource.from_dict(one.to_dict() | changes) for one in self.pages["a"]["resources"]]
 
     async def subscribed(self, copies=1):
-        await until(lambda: self.exchange.copies() == dict.fromkeys(self.symbols, copies))
+        valid = self.symbols - self.exchange.errors.keys()
+        await until(lambda: self.exchange.copies() == dict.fromkeys(valid, copies))
 
 
 async def until(condition):
@@ -191,22 +208,84 @@ async def test_resource_opens_after_the_confirmation_and_keeps_earlier_trades(cl
     assert app.stored == {0: Decimal(PRICE)}
 
 
+@pytest.mark.parametrize("delisted", [0, 1, 25], ids=["none", "one", "more_than_fit_into_open_timeout"])
 @with_cluster
-async def test_rejected_symbol_spares_an_open_connection_and_fails_a_new_one(cluster):
+async def test_dropped_connections_return_without_the_delisted_symbols(cluster, delisted):
+    app = App(cluster, numbered(40), guide=True)
+    drm = await app.start_cluster()
+    await drm.add(app.resources())
+    await all_open(drm)
+    await app.subscribed(2)
+
+    app.exchange.delist(*numbered(delisted))
+    await app.exchange.drop_connections()
+    await app.subscribed(2)
+    await all_open(drm)
+    await app.exchange.trade("S39")
+    await until(lambda: app.stored)
+
+    logged = {record.getMessage() for record in cluster.records if record.name == "root"}
+    assert logged == {f"skipping {symbol}: delisted" for symbol in numbered(delisted)}
+    assert app.exchange.violations == 0
+
+
+@with_cluster
+async def test_unknown_symbol_spares_the_others_of_its_request_and_is_tried_again(cluster):
     app = App(cluster, ["BTC"])
+    app.exchange.delist("NEW")
     drm = await app.start()
     await drm.add(app.resources())
     await all_open(drm)
 
-    app.symbols.add("TYPO")
-    await until(lambda: any("unknown symbol" in logging.Formatter().format(record) for record in cluster.records))
+    app.symbols |= {"ETH", "NEW", "SOL"}
+    await app.subscribed()
+    app.exchange.errors.clear()
+    await asyncio.sleep(600)
+    await app.subscribed()
+
+    assert app.exchange.connections == 1
+
+
+@pytest.mark.parametrize(
+    "error",
+    [{"code": "forbidden", "symbol": "ETH"}, {"code": "unknown_symbol", "symbol": "eth"}],
+    ids=["other_code", "other_spelling"],
+)
+@with_cluster
+async def test_other_rejection_spares_an_open_connection_and_fails_a_new_one(cluster, error):
+    app = App(cluster, ["BTC"])
+    app.exchange.errors["ETH"] = error | {"reason": "not available"}
+    drm = await app.start()
+    await drm.add(app.resources())
+    await all_open(drm)
+
+    app.symbols.add("ETH")
+    await until(lambda: any("not available" in logging.Formatter().format(record) for record in cluster.records))
     await app.exchange.trade("BTC")
     await until(lambda: app.stored)
     assert app.exchange.connections == 1
 
     await drm.reconnect("trades-0")
-    await until(lambda: "unknown symbol" in drm.resource("trades-0")["detail"])
+    await until(lambda: app.exchange.connections > 3 and "not available" in drm.resource("trades-0")["detail"])
     assert drm.resource("trades-0")["state"] != "open"
+    assert drm.resource("trades-0")["origin"] == "third_party"
+
+
+@with_cluster
+async def test_process_that_starts_during_a_database_outage_waits(cluster):
+    app = App(cluster, ["BTC"], guide=True)
+    app.is_down = True
+    drm = await app.start(runs_tasks=False)
+    main = asyncio.create_task(app.pages["a"]["main"]())
+    await asyncio.sleep(5)
+    assert not main.done()
+    assert not drm.resources()
+
+    app.is_down = False
+    await app.subscribed(2)
+
+    await drm.stop()
+    await main
 
 
 @with_cluster

@@ -85,13 +85,15 @@ def test_receiver_gets_a_price_with_its_symbol(monkeypatch, tmp_path, pydrm_mess
     run(scenario)
 
 
-@pytest.mark.parametrize("fault", ["publish fails", "server closes", "reconnect"])
+@pytest.mark.parametrize("fault", ["publish fails", "server closes", "connection drops", "reconnect"])
 def test_fast_feed_loses_nothing(monkeypatch, fault):
     """The fault occurs while a publication is pending and the rest of its batch continues."""
     numbers, sockets, publish = range(1, 301), [], Message.publish
     failed = []
+    transports = []
 
     async def feed(request):
+        transports.append(request.transport)
         sockets.append(socket := web.WebSocketResponse())
         await socket.prepare(request)
         with contextlib.suppress(ConnectionError):
@@ -99,6 +101,7 @@ def test_fast_feed_loses_nothing(monkeypatch, fault):
                 await socket.send_json({"seq": seq})
                 if seq == 200:
                     await socket.send_json({"type": "heartbeat"})
+                    await socket.send_json({"type": "heartbeat", "seq": None})
         await socket.receive()
         return socket
 
@@ -111,6 +114,8 @@ def test_fast_feed_loses_nothing(monkeypatch, fault):
                     failed.append(message)
                     if fault == "server closes":
                         await sockets[0].close()
+                    elif fault == "connection drops":
+                        transports[0].abort()
                     elif fault == "reconnect":
                         message.hold.reconnect()
                     await asyncio.sleep(0.05)
