@@ -14,11 +14,11 @@ from aiohttp import web
 from psycopg_pool import AsyncConnectionPool
 
 from examples import exchange
-from pydrm import Permanent, Websocket
+from pydrm import Permanent, Resource, Websocket
 from tests.docs.pages import blocks
 from tests.handlers.http_server import Answer, says, site
 from tests.servers import postgres
-from tests.waiting import until
+from tests.waiting import PATIENCE_S, until
 
 REVOKED = ("third_party", "please link your account again")
 
@@ -92,6 +92,54 @@ def test_each_message_of_overlapping_batches_is_stored_once(tmp_path: Path, pydr
             expected = [(seq, 7 if seq <= 2 else new) for seq in range(7)]
             assert await query("select seq, data['by'] from events order by seq") == expected
             assert await query("select position, fence from streams") == [(6, new)]
+
+    with postgres(tmp_path) as server:
+        asyncio.run(scenario(f"postgresql://postgres@127.0.0.1:{server.port}/postgres"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("callback", ["store", "store batch", "store by id"])
+def test_each_message_is_stored_once_when_the_feed_and_the_database_disconnect(tmp_path: Path, callback: str) -> None:
+    """The feed sends positions as strings, and heartbeats with nulls. Only the ids are unique for "store by id"."""
+    is_by_id = callback == "store by id"
+    positions = [8, 8, 99, 9, 1, 2] if is_by_id else [8, 9, 10, 11, 12, 13]
+    items = [{"id": id, "seq": str(seq)} for id, seq in enumerate(positions)]
+    transports = []
+
+    async def feed(request: web.Request) -> web.StreamResponse:
+        socket = web.WebSocketResponse()
+        await socket.prepare(request)
+        available = items if transports else items[:3]
+        transports.append(request.transport)
+        for item in [{"id": None, "seq": None}, *available]:
+            await socket.send_json(item)
+        await socket.receive()
+        return socket
+
+    async def scenario(url: str) -> None:
+        pool = AsyncConnectionPool(url, kwargs={"autocommit": True}, min_size=2, open=False)
+        async with pool, pool.connection() as connection, site() as server:
+
+            async def stored_up_to(last: object) -> list[Any]:
+                query = f"select data from {'messages' if is_by_id else 'events'} order by data['id']"
+                async with asyncio.timeout(PATIENCE_S):
+                    while last not in (rows := [data async for (data,) in await connection.execute(query)]):
+                        await asyncio.sleep(0.05)
+                return rows
+
+            server.answer = feed
+            await connection.execute(code_of("exactly-once", "sql"))
+            page: dict[str, Any] = {"pool": pool}
+            exec(code_of("exactly-once").replace("wss://stream.example.com/", server.url.replace("http", "ws")), page)
+            async with page["drm"] as drm:
+                await drm.add(Resource.from_dict(page["resource"].to_dict() | {"on_message": callback}))
+                await stored_up_to(items[2])
+
+                others = "pg_stat_activity where backend_type = 'client backend' and pid <> pg_backend_pid()"
+                await connection.execute(f"select pg_terminate_backend(pid) from {others}")
+                transports[0].abort()
+
+                assert await stored_up_to(items[-1]) == items
 
     with postgres(tmp_path) as server:
         asyncio.run(scenario(f"postgresql://postgres@127.0.0.1:{server.port}/postgres"))
