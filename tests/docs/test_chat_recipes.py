@@ -44,6 +44,27 @@ def test_move_during_a_database_outage_loses_nothing(client):
     run_connected(scenario, client, on_two_nodes=True)
 
 
+@pytest.mark.parametrize("database_is_down", [False, True])
+@pytest.mark.parametrize("client", ["slack_recipe", "discord_recipe"])
+def test_dropped_connection_reopens_once_its_events_are_saved(client, database_is_down):
+    async def scenario(bots):
+        bots.database_is_down = database_is_down
+        await bots.vendor.send(bots.ann)
+        await asyncio.sleep(1)
+
+        [socket] = bots.ann.connections
+        bots.vendor._transports[socket].abort()
+        await bots.vendor.send(bots.ann)
+        await asyncio.sleep(30)
+        assert bots.ann.consumers() == ([] if database_is_down else ["a"])
+
+        bots.database_is_down = False
+        await bots.verify()
+        assert bots.ann.stored() == {1, 2, 3, 4}
+
+    run_connected(scenario, client)
+
+
 @pytest.mark.parametrize(("reason", "origin"), [("warning", None), ("link_disabled", "third_party")])
 def test_slack_disconnect_leads_to_a_new_url(reason, origin):
     async def scenario(bots):
@@ -120,6 +141,19 @@ def test_expired_discord_session_is_replaced_with_a_warning():
         assert sum("may miss events" in record.getMessage() for record in bots.cluster.records) == 1
 
     run_connected(scenario, "discord_recipe")
+
+
+def test_rejected_identify_is_repeated_within_the_daily_limit_of_discord():
+    async def scenario(bots):
+        bots.vendor._log_in = lambda account, login: bots.vendor.push(account, {"op": 9, "d": False})
+        await bots.start()
+
+        await asyncio.sleep(86400 / 1000 * 4)
+
+        assert bots.vendor.logins == [IDENTIFY] * 3
+        assert bots.row()["origin"] == "third_party"
+
+    run(scenario, "discord_recipe")
 
 
 @pytest.mark.parametrize(
