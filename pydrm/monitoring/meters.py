@@ -2,7 +2,8 @@
 Message counters with rates: a `Meter` for each hold, and one `Timeline` for the node.
 
 Messages are counted in intervals of `INTERVAL_S`, so a message costs two additions and no timer runs. A rate is the
-average over the current and the previous interval. Use both classes only on the application's event loop.
+average over the current and the previous interval. Use both classes only on the application's event loop,
+except to read `Meter.backlog`.
 """
 
 from __future__ import annotations
@@ -59,12 +60,14 @@ class Meter(msgspec.Struct, gc=False):
     Attributes:
         errors: How often a callback raised an exception.
         last_at: When the last message arrived, on the node's clock; None before the first.
+        backlog: How many are undelivered, for a kind that leaves them at its server; None if that is unknown.
     """
 
     timeline: Timeline = msgspec.field(default_factory=Timeline)
     messages: int = 0
     errors: int = 0
     last_at: float | None = None
+    backlog: int | None = None
     _first_at: float = 0.0
     _interval: _Interval = _NEVER
     # The value of `messages` when `_interval` began, and when the interval before it began.
@@ -79,6 +82,9 @@ class Meter(msgspec.Struct, gc=False):
         interval.messages += count
         self.messages += count
         self.last_at = now
+
+    def record_backlog(self, count: int | None) -> None:
+        self.backlog = count
 
     def rate(self, now: float) -> float:
         """Return the current number of messages per second."""

@@ -57,6 +57,11 @@ def _node(reading: Reading) -> Iterator[Metric]:
         "Resources whose exited handler left tasks or threads running on this node.",
         reading.left_running,
     )
+    yield GaugeMetricFamily(
+        "pydrm_largest_backlog_messages",
+        "Most messages that are known to wait for the callback of one resource on this node.",
+        value=reading.largest_backlog,  # None leaves the metric without a sample
+    )
     yield _counters("pydrm_moves", "Resources moved to this node from another node.", "reason", reading.moves)
     yield _counters("pydrm_reconnects", "Repeated attempts to open a resource.", "third_party", reading.reconnects)
     yield _counters("pydrm_refusals", "Responses that asked this node to back off.", "third_party", reading.rejections)

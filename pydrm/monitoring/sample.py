@@ -49,6 +49,7 @@ class Reading:
         is_impaired: Whether the node cannot open resources that work on other nodes.
         held: The number of resources that the node holds, by condition.
         left_running: The number of resources whose exited handlers have left tasks or threads running.
+        largest_backlog: The most messages that wait for one resource's callback; None if no backlog is known.
         moves: The number of resources moved to this node from another, by reason.
         reconnects, rejections: The numbers of reconnection attempts and of rate-limit responses, by third party.
         lost_messages: The number of messages that did not reach the app, by reason.
@@ -67,6 +68,7 @@ class Reading:
     tolerated_voter_failures: int
     held: Mapping[str, int]
     left_running: int
+    largest_backlog: int | None
     moves: Mapping[str, int]
     reconnects: Mapping[str, int]
     rejections: Mapping[str, int]

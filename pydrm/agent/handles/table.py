@@ -30,5 +30,10 @@ class HandleTable(dict[AssignmentKey, dict[int, Handle]]):
     def all(self) -> list[Handle]:
         return [handle for handles in self.values() for handle in handles.values()]
 
+    def largest_backlog(self) -> int | None:
+        """Return the largest `Handle.backlog`, or None if none is known. Thread-safe, and costs nothing per message."""
+        backlogs = (handle.backlog for handles in list(self.values()) for handle in list(handles.values()))
+        return max((backlog for backlog in backlogs if backlog is not None), default=None)
+
     def newest_first(self) -> Iterator[Handle]:
         return (handle for handles in reversed(self.values()) for handle in handles.values())

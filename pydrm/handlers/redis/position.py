@@ -100,6 +100,12 @@ class StreamInfo:
             return Mark(NONE, self.gone)
         return Mark(start, 0, is_ahead=is_before(self.last, start))
 
+    def count_after(self, mark: Mark) -> int | None:
+        """Return how many entries were added after *mark*, or None if that is unknown."""
+        if not self.added or not mark.has_number:
+            return None
+        return max(self.added - mark.number, 0)
+
     def trimmed(self, mark: Mark) -> int:
         """
         Return how many entries after *mark* were removed; -1 if some were, but the number is unknown.

@@ -47,6 +47,7 @@ def reading_of(config: Config, node: RunningNode | None, counts: Counts, *, now:
         if node is not None and has_lease
         else {},
         left_running=node.agent.leftovers.resources if node is not None else 0,
+        largest_backlog=node.agent.handles.largest_backlog() if node is not None else None,
         moves=node.supervisor.moves.taken.by_label() if node is not None else {},
         reconnects=node.agent.limiter.reconnects.by_label() if node is not None else {},
         rejections=node.agent.limiter.rate_limits.rejections.by_label() if node is not None else {},
