@@ -126,9 +126,8 @@ def test_each_message_is_counted_once_whatever_its_callbacks_do() -> None:
 @pytest.mark.parametrize("kind", ["redis_stream", "redis_pubsub"])
 def test_each_redis_message_is_counted_once_whatever_its_callbacks_do(kind: str, tmp_path: Path) -> None:
     drm = node_with_callbacks()
-    backlog = 0 if kind == "redis_pubsub" else None  # a stream's messages wait in Redis
     errors = {"plain": 0, "works": 0, "fails": 3, "flaky": 1}
-    expected = {id: (3, count, backlog) for id, count in errors.items()}
+    expected = {id: (3, count, 0) for id, count in errors.items()}
 
     async def run(url: str, writer: Redis) -> None:
         admin = AdminServer(drm, "127.0.0.1:0")
