@@ -132,6 +132,19 @@ def test_rejected_customer_holds_up_no_other(nodes, has_group):
     assert result.closed == 0
 
 
+def test_large_rejected_customer_costs_the_others_little_downtime():
+    """It fills most of the first batch, and so looks like a limit of the whole host."""
+
+    async def scenario(trial, provider, client):
+        client.add(*reversed(provider.names), group=HOST, host=HOST, **OWN_CREDENTIALS)
+        await asyncio.sleep(12)
+        provider.begin()
+        await client.stop("a")
+        await settle(trial, provider, client)
+
+    assert Trial(scenario, [Customers(100)], count=450).run().downtime_s < 1
+
+
 def test_moves_do_not_queue_behind_resources_in_their_own_cooldowns():
     async def scenario(trial, provider, client):
         await open_all(provider, client)

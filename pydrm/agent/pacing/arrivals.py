@@ -122,8 +122,9 @@ class _Window:
         admitted = [self.queued.popitem(last=False) for _ in range(min(room, len(self.queued)))]
         is_blocked = bool(self.queued) and not admitted and not in_flight
         if is_blocked and now >= self._last_result_at + self._probe_after_s:
-            # Neighbours in the queue often belong to the same customer.
-            self._probe = list(self.queued)[int(random.random() * len(self.queued))]
+            # Shuffle, because the next ones in the queue often belong to the same customer as the closed ones.
+            self.queued = OrderedDict(sorted(self.queued.items(), key=lambda _: random.random()))
+            self._probe = next(iter(self.queued))
             self._probe_after_s = min(2 * self._probe_after_s, PROBE_MAX_S)
             admitted = [(self._probe, self.queued.pop(self._probe))]
         self._preparing.update(key for key, _ in admitted)

@@ -58,6 +58,15 @@ def test_closed_connections_are_ignored_once_a_probe_opens():
     assert open_round(arrivals, PROBE_FIRST_S) == SIZE_MIN + 1
 
 
+def test_queue_is_shuffled_for_a_probe():
+    arrivals = queued(closed=20)
+    open_round(arrivals, PROBE_FIRST_S)
+
+    tokens = [token for _, token, _ in arrivals.admit(PROBE_FIRST_S)]
+
+    assert max(tokens) > 20
+
+
 def test_hanging_attempts_lose_their_places():
     arrivals = queued()
 
