@@ -1,4 +1,4 @@
-"""`HostHealth`: tells an overloaded host from one overloaded service behind it."""
+"""`HostHealth`: tells a host that rejects everything from one that accepts other resources or other nodes."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from collections.abc import Callable
 from itertools import islice
 
 from pydrm.agent.cluster import Cluster
+from pydrm.core.state.history import Happened
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.budgets import host_of
 from pydrm.core.state.records.definitions import Definition
@@ -22,6 +23,11 @@ _SCAN_MAX = 20_000
 # Scans are therefore limited to 10% of the loop's time, in bursts of up to 50 ms.
 _SCAN_FRACTION = 0.1
 _AHEAD_S = 0.5
+
+# A resource that moves with overlap is already open when it is assigned.
+_OPENINGS = (Happened.OPEN, Happened.ASSIGNED)
+# Bounds the cost of a rejection.
+_ROWS_MAX = 200
 
 
 class HostHealth:
@@ -56,6 +62,29 @@ class HostHealth:
                 self._cache.clear()
             self._cache[third_party] = (now + _CACHE_S, found)
         return found not in ("", rejected)
+
+    def opened_elsewhere(self, third_party: str, group: str, *, node: str, since_row: int) -> bool:
+        """
+        Return whether a node other than *node* has opened a resource since that row of the history.
+
+        The resource must belong to *group*, or be at *third_party* if *group* is "". It must also still be open,
+        because some servers accept a connection only to close it with "too many requests".
+        """
+        state = self._cluster.state
+        host = host_of(third_party).encode()
+        for row in state.history.since(max(since_row, state.history.next_number - _ROWS_MAX)):
+            if row.happened not in _OPENINGS or row.node == node:
+                continue
+            holder = state.holder_of(row.resource)
+            record = state.records.get(row.resource)
+            if record is None or holder is None or holder.condition is not Condition.OPEN:
+                continue
+            if group:
+                if record.definition.group == group:
+                    return True
+            elif host in record.definition.fields and self._third_party_of(record.definition) == third_party:
+                return True
+        return False
 
     def _open_at(self, third_party: str, rejected: str) -> str:
         """Return the id of a resource other than *rejected* that is open at *third_party*; "" if there is none."""
