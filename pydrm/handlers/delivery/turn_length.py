@@ -19,15 +19,15 @@ from collections import deque
 # Short enough for the app's requests, and long enough that a thousand quick callbacks share one yield.
 TURN_S = 0.02
 
-# An app at 80% load needs this long for the requests of one short turn and its gap. Up to here, turns don't grow.
-_LONG_GAP_S = 4 * TURN_S
+# Up to this gap, turns don't grow. An app at 80% load needs four times a short turn, which its last callback overruns.
+_LONG_GAP_S = 0.085
 
 # A turn grows by this part of the rest of the gap. Requests pile up during a turn and lengthen the next gap, so with
 # a larger part, the turns would stay long after a spike.
-_GROWTH = 0.4
+_GROWTH = 0.5
 
 # The turns reach this length whenever the app needs more of the loop than they leave it.
-TURN_MAX_S = 0.1
+TURN_MAX_S = 0.12
 
 _GAPS_KEPT = 15
 

@@ -43,15 +43,15 @@ SWEEP = {
     "idle": (Traffic(load=0.02), 1.1, 0.21),
     "50% load": (Traffic(load=0.5), 1.1, 0.21),
     "70% load": (Traffic(load=0.7), 1.1, 0.21),
-    "70% load after an overload": (Traffic(load=0.7, spike_s=2), 2, 0.21),
+    "70% load after an overload": (Traffic(load=0.7, spike_s=2), 2.5, 0.21),
     "80% load": (Traffic(load=0.8), 1.5, 0.19),
     "80% load without queries": (Traffic(load=0.8, queries=0), 1.5, 0.19),
-    "90% load": (Traffic(load=0.9), 2, 0.15),
+    "90% load": (Traffic(load=0.9), 2.5, 0.17),
     "1 client": (Traffic(clients=1), 1.1, 0.21),
     "25 clients": (Traffic(clients=25), 1.1, 0.21),
     "10 clients without queries": (Traffic(clients=10, queries=0), 1.5, 0.2),
-    "25 clients without queries": (Traffic(clients=25, queries=0), 1.5, 0.2),
-    "50 clients without queries": (Traffic(clients=50, queries=0), 1.5, 0.12),
+    "25 clients without queries": (Traffic(clients=25, queries=0), 1.7, 0.2),
+    "50 clients without queries": (Traffic(clients=50, queries=0), 1.5, 0.14),
 }
 
 

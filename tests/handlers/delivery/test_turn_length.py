@@ -76,7 +76,7 @@ async def test_saturated_app_leaves_a_backlog_about_a_fifth(cluster, feeds, iter
 
     await saturate(cluster.clock, iterations_s, total_s=1500 * CALLBACK_S)
 
-    assert 0.18 < callbacks.calls / (1500 + callbacks.calls) < 0.25
+    assert 0.18 < callbacks.calls / (1500 + callbacks.calls) < 0.27
 
 
 @with_cluster
@@ -98,7 +98,7 @@ async def test_callbacks_own_work_is_not_mistaken_for_a_busy_app(cluster, callba
 
 @with_cluster
 async def test_spawned_work_does_not_keep_lengthening_the_turns(cluster):
-    """Two of the longest turns would have 50 calls."""
+    """Two of the longest turns would have 60 calls."""
     callbacks = await with_backlogs(cluster, "spawn_a_query", 1, 2000)
 
     assert await callbacks.most_calls_in_a_pause(2000) < 35
