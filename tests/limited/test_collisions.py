@@ -1,0 +1,111 @@
+"""Nodes whose requests collide at a limit without bursts, and the rejections that must not be taken for collisions."""
+
+import asyncio
+
+import pytest
+
+from pydrm.agent.budgets.host_health import HostHealth
+from tests.agent.agent_cluster import LoopClock, until
+from tests.agent.scripted import API, Provider, in_virtual_time, responding, working
+from tests.limited.clients import Nodes
+from tests.limited.provider import Ban, Bucket, Customers, Lifted, Outage, Window
+from tests.limited.trial import Trial, cold_start, failover, polls, provider_restart, webhooks
+
+clusters = pytest.mark.parametrize("nodes", [3, 5])
+
+
+@clusters
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_cluster_uses_a_slow_limit_without_being_banned(nodes, seed):
+    result = Trial(cold_start, [Ban(100), Window(1)], nodes, count=50, seconds=100, seed=seed).run()
+
+    assert (result.closed, result.bans) == (0, 0)
+
+
+@pytest.mark.slow
+@clusters
+def test_whole_nodes_see_each_others_connections(nodes):
+    result = Trial(cold_start, [Ban(100), Window(1)], nodes, Nodes, count=30, seconds=90).run()
+
+    assert (result.closed, result.bans) == (0, 0)
+
+
+@clusters
+def test_cluster_uses_a_limit_without_bursts(nodes):
+    result = Trial(cold_start, [Bucket(10)], nodes, seconds=110).run()
+
+    assert result.closed == 0
+    assert result.rejected <= 280
+
+
+@clusters
+def test_shares_of_a_budget_may_collide(nodes):
+    assert Trial(cold_start, [Window(1)], nodes, count=30, budget=0.9, seconds=120).run().closed == 0
+
+
+@clusters
+def test_longest_cooldown_is_not_repeated_after_an_outage(nodes):
+    assert Trial(failover, [Outage(0, 100), Window(1)], nodes, count=100, seconds=220).run().closed == 0
+
+
+@clusters
+def test_outage_gets_few_probes_although_connections_are_open(nodes):
+    result = Trial(failover, [Outage()], nodes, count=60, seconds=200).run()
+
+    assert result.closed == 60 // nodes
+    assert result.rejected <= result.closed + 10
+
+
+@clusters
+def test_cluster_speeds_up_after_a_limit_is_lifted(nodes):
+    """At one per second, this would take five minutes."""
+    assert Trial(cold_start, [Lifted(30), Window(1)], nodes, count=300, seconds=120).run().closed == 0
+
+
+@clusters
+@pytest.mark.parametrize(("status", "rejected", "seconds"), [(429, 30, 60), (503, 60, 40)])
+def test_customers_that_are_always_rejected_do_not_stop_the_others(nodes, status, rejected, seconds):
+    trial = Trial(provider_restart, [Customers(rejected)], nodes, count=150, status=status, seconds=seconds)
+
+    assert trial.run().closed == 0
+
+
+@pytest.mark.slow
+def test_polls_of_five_nodes_share_a_limit():
+    assert Trial(polls, [Window(2)], 5, Nodes, count=15, per_s=1, seconds=90).run().accepted >= 50
+
+
+@pytest.mark.slow
+def test_outage_gets_few_probes_although_polls_are_open():
+    result = Trial(polls, [Outage(20)], client=Nodes, count=20, per_s=2, seconds=80).run()
+
+    assert 0 < result.rejected <= 10
+
+
+@pytest.mark.slow
+def test_webhooks_of_one_group_share_a_limit():
+    result = Trial(webhooks, [Window(2)], client=Nodes, count=10, fields={"budget": "shop"}, per_s=1, seconds=60).run()
+
+    assert result.accepted >= 45
+    assert result.rejected <= 25
+
+
+@in_virtual_time
+async def test_only_a_new_connection_of_another_node_in_the_same_scope_counts():
+    cluster = Provider(working, nodes="b")
+    health = HostHealth(cluster, LoopClock(), lambda definition: API)
+    cluster.add("r", group="shop", host=API)
+    await until(lambda: cluster.is_open("r"))
+
+    assert health.opened_elsewhere(API, "", node="a", since_row=0)
+    assert health.opened_elsewhere(API, "shop", node="a", since_row=0)
+    assert not health.opened_elsewhere(API, "bank", node="a", since_row=0)
+    assert not health.opened_elsewhere(f"{API}:8443", "", node="a", since_row=0)
+    assert not health.opened_elsewhere(API, "", node="b", since_row=0)
+    assert not health.opened_elsewhere(API, "", node="a", since_row=cluster.state.history.next_number)
+
+    cluster.script = responding(429)
+    cluster.handle("r").reconnect()
+    await asyncio.sleep(5)
+
+    assert not health.opened_elsewhere(API, "", node="a", since_row=0)
