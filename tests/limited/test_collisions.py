@@ -72,7 +72,7 @@ def test_customers_that_are_always_rejected_do_not_stop_the_others(nodes, status
 
 @pytest.mark.slow
 def test_polls_of_five_nodes_share_a_limit():
-    assert Trial(polls, [Window(2)], 5, Nodes, count=15, per_s=1, seconds=90).run().accepted >= 50
+    assert Trial(polls, [Window(2)], 5, Nodes, count=20, per_s=2, seconds=80).run().accepted >= 60
 
 
 @pytest.mark.slow
@@ -84,10 +84,10 @@ def test_outage_gets_few_probes_although_polls_are_open():
 
 @pytest.mark.slow
 def test_webhooks_of_one_group_share_a_limit():
-    result = Trial(webhooks, [Window(2)], client=Nodes, count=10, fields={"budget": "shop"}, per_s=1, seconds=60).run()
+    result = Trial(webhooks, [Window(1)], client=Nodes, count=10, fields={"budget": "shop"}, per_s=1, seconds=60).run()
 
-    assert result.accepted >= 45
-    assert result.rejected <= 25
+    assert result.accepted >= 25
+    assert result.rejected <= 60
 
 
 @in_virtual_time
