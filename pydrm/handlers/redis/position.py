@@ -116,8 +116,10 @@ class StreamInfo:
             return 0
         if not self.added:
             return 0 if mark.id == NONE else -1
+        if mark.is_ahead and not self.gone:
+            return 0  # the stream has only begun after `start`
         if not mark.has_number:
-            return -1 if self.gone else 0
+            return -1
         return max(self.gone - mark.number, 0)
 
     def rewind(self, mark: Mark, confirmed_ms: int, start: str) -> Mark:

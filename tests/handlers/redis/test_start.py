@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 
 import attrs
+import msgspec
 import pytest
 
 from pydrm.handlers.redis.link import RedisLink
@@ -121,5 +122,22 @@ def test_replacement_is_noticed_once_the_start_was_reached(before, after, expect
         await held.release()
 
         assert (inbox.numbers, warnings(caplog)) == (expected, ["stream.replaced"])
+
+    run_scenario(tmp_path, scenario)
+
+
+def test_stream_that_was_recreated_with_later_ids_is_reported(next_checks, tmp_path, caplog):
+    """A position that began as an entry id has no number, so only the missing entry shows the loss."""
+
+    async def scenario(server, writer, inbox):
+        await add_at(writer, 1, 2, 3)
+        checkpoint = msgspec.msgpack.encode({"marks": {"orders": [at(2), 0]}})
+        await writer.delete("orders")
+        await add_at(writer, 4)
+        held = Held(inbox.kind, resource(server, start=at(1)), checkpoint=checkpoint)
+        await next_checks()
+        await held.release()
+
+        assert (inbox.numbers, warnings(caplog)) == ([4], ["stream.entries_lost"])
 
     run_scenario(tmp_path, scenario)
