@@ -12,6 +12,7 @@ from tests.sdks.bots import run
 
 IDENTIFY = 2
 RESUME = 6
+INVALID_SESSION = {"op": 9, "d": False}
 
 
 def run_connected(scenario, client, **options):
@@ -143,14 +144,48 @@ def test_expired_discord_session_is_replaced_with_a_warning():
     run_connected(scenario, "discord_recipe")
 
 
-def test_rejected_identify_is_repeated_within_the_daily_limit_of_discord():
+def test_occasional_rejected_identify_is_repeated_soon():
     async def scenario(bots):
-        bots.vendor._log_in = lambda account, login: bots.vendor.push(account, {"op": 9, "d": False})
+        log_in = bots.vendor._log_in
+
+        async def reject_once(account, login):
+            bots.vendor._log_in = log_in
+            await bots.vendor.push(account, INVALID_SESSION)
+
+        for _ in range(2):
+            await asyncio.sleep(90)
+            bots.vendor.logins.clear()
+            bots.vendor._log_in = reject_once
+
+            await bots.vendor.push(bots.ann, INVALID_SESSION)
+            await asyncio.sleep(20)
+
+            assert (bots.vendor.logins, bots.row()["state"]) == ([IDENTIFY] * 2, "open")
+
+    run_connected(scenario, "discord_recipe")
+
+
+@pytest.mark.parametrize("rejection", ["invalid_session", "close_code", "after_ready"])
+def test_rejected_identify_is_repeated_within_the_daily_limit_of_discord(rejection):
+    async def scenario(bots):
+        log_in = bots.vendor._log_in
+
+        async def reject(account, login):
+            if rejection == "after_ready":
+                await log_in(account, login)
+            if rejection == "close_code":
+                await bots.vendor.close(account, 4000)
+            else:
+                await bots.vendor.push(account, INVALID_SESSION)
+
+        bots.vendor._log_in = reject
         await bots.start()
+        await asyncio.sleep(60)
+        bots.vendor.logins.clear()
 
-        await asyncio.sleep(86400 / 1000 * 4)
+        await asyncio.sleep(86400 / 1000 * 3)
 
-        assert bots.vendor.logins == [IDENTIFY] * 3
+        assert bots.vendor.logins == [IDENTIFY] * 2
         assert bots.row()["origin"] == "third_party"
 
     run(scenario, "discord_recipe")
