@@ -298,6 +298,25 @@ def test_telegram_jobs_survive_an_error_and_stop_at_a_move(job_s, order):
     run(scenario, "telegram")
 
 
+def test_telegram_bot_whose_polls_keep_failing_backs_off():
+    """Logins still work. Each restart must not begin another round of quick retries."""
+
+    async def scenario(bots):
+        await bots.start()
+        await bots.verify()
+        await bots.vendor.fail(502, path="getUpdates")
+        await asyncio.sleep(60)
+        bots.vendor.rejections = 0
+
+        await asyncio.sleep(120)
+
+        assert 0 < bots.vendor.rejections < 10
+        await bots.vendor.recover()
+        await bots.verify()
+
+    run(scenario, "telegram")
+
+
 def test_discord_cog_is_unloaded_at_a_move():
     async def scenario(bots):
         unloaded = []
