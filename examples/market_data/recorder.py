@@ -71,7 +71,8 @@ async def subscribe(connect: Connect) -> AsyncIterator[None]:
     subscribed: Subscribed = {}
     connect.state["subscribed"] = subscribed
     socket = await connect.open()
-    while request := next_request(subscribed):
+    symbols = wanted  # later changes must not keep the connection from opening
+    while request := next_request(symbols, subscribed):
         await socket.send(request)
         while not await handle(await socket.receive(), subscribed):
             pass  # trades can arrive before the response
@@ -84,18 +85,18 @@ async def subscribe(connect: Connect) -> AsyncIterator[None]:
 
 async def follow_changes(socket: Socket, subscribed: Subscribed) -> None:
     while True:
-        if request := next_request(subscribed):
+        if request := next_request(wanted, subscribed):
             await socket.send(request)
         await asyncio.sleep(REQUEST_PAUSE_S)
 
 
-def next_request(subscribed: Subscribed) -> dict[str, list[str]] | None:
+def next_request(symbols: frozenset[str], subscribed: Subscribed) -> dict[str, list[str]] | None:
     """Return the next request, if any, and record its effect in *subscribed*."""
-    if removed := sorted(set(subscribed) - wanted):
+    if removed := sorted(set(subscribed) - symbols):
         for symbol in removed:
             del subscribed[symbol]
         return {"unsubscribe": removed}
-    if added := sorted(wanted - unknown - set(subscribed)):
+    if added := sorted(symbols - unknown - set(subscribed)):
         subscribed.update(dict.fromkeys(added, added))
         return {"subscribe": added}
     return None

@@ -25,7 +25,7 @@ class Exchange:
 
     Attributes:
         gaps: The symbols that have lost their last connection.
-        errors: For some symbols, the response to a request that subscribes to them.
+        errors: For some symbols, the response to a request that names them.
     """
 
     def __init__(self):
@@ -36,6 +36,7 @@ class Exchange:
         self.trades = []
         self.may_confirm = asyncio.Event()
         self.may_confirm.set()
+        self.response_delay_s = 0
         self.errors = {}
         self._transports = {}
 
@@ -85,7 +86,8 @@ class Exchange:
         return socket
 
     async def _respond(self, socket, request):
-        for symbol in request.get("subscribe", []):
+        await asyncio.sleep(self.response_delay_s)
+        for symbol in request.get("subscribe") or request["unsubscribe"]:
             if symbol in self.errors:
                 await socket.send_json({"type": "error", **self.errors[symbol]})
                 return
@@ -208,6 +210,21 @@ async def test_resource_opens_after_the_confirmation_and_keeps_earlier_trades(cl
     assert app.stored == {0: Decimal(PRICE)}
 
 
+@with_cluster
+async def test_connection_opens_while_the_list_keeps_changing(cluster):
+    app = App(cluster, numbered(40))
+    app.exchange.response_delay_s = 0.6
+    drm = await app.start()
+    await drm.add(app.resources())
+
+    for first in range(1, 16):
+        app.symbols = numbered(first, first + 40)
+        await asyncio.sleep(1)
+
+    assert (drm.resource("trades-0")["state"], app.exchange.connections) == ("open", 1)
+    await app.subscribed()
+
+
 @pytest.mark.parametrize("delisted", [0, 1, 25], ids=["none", "one", "more_than_fit_into_open_timeout"])
 @with_cluster
 async def test_dropped_connections_return_without_the_delisted_symbols(cluster, delisted):
@@ -269,6 +286,23 @@ async def test_other_rejection_spares_an_open_connection_and_fails_a_new_one(clu
     await until(lambda: app.exchange.connections > 3 and "not available" in drm.resource("trades-0")["detail"])
     assert drm.resource("trades-0")["state"] != "open"
     assert drm.resource("trades-0")["origin"] == "third_party"
+
+
+@with_cluster
+async def test_rejected_unsubscribe_is_logged_and_leaves_its_symbols_until_a_reconnect(cluster):
+    app = App(cluster, ["BTC", "ETH", "LUNA"])
+    drm = await app.start()
+    await drm.add(app.resources())
+    await all_open(drm)
+
+    app.exchange.delist("LUNA")
+    app.symbols = {"BTC", "SOL"}
+    await until(lambda: "SOL" in app.exchange.copies())
+
+    assert any("delisted" in logging.Formatter().format(record) for record in cluster.records)
+    assert (app.exchange.connections, app.exchange.copies()["ETH"]) == (1, 1)
+    await drm.reconnect("trades-0")
+    await app.subscribed()
 
 
 @with_cluster
