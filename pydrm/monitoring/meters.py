@@ -83,9 +83,6 @@ class Meter(msgspec.Struct, gc=False):
         self.messages += count
         self.last_at = now
 
-    def record_backlog(self, count: int | None) -> None:
-        self.backlog = count
-
     def rate(self, now: float) -> float:
         """Return the current number of messages per second."""
         previous = now // INTERVAL_S - 1
