@@ -15,6 +15,7 @@ A group with a budget for connects or sessions is exempt from rules 2 and 3, bec
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Callable, Iterable, Sequence
 
 from pydrm.agent.budgets.limiter import Limiter
@@ -30,11 +31,19 @@ from pydrm.core.decide.budgets import scope_name
 from pydrm.core.decide.placement.placement import may_postpone
 from pydrm.core.state.records.assignments import Assignment, AssignmentKey, Condition, Phase
 from pydrm.core.state.records.definitions import Record
+from pydrm.core.state.records.requirements import requirements_of
 
 # This many connections that worked here and then failed on their next holders are a sign of a limit.
 _FAILED_HANDOFFS = 4
 # The time that a stop reserves for committing its last releases.
 _RELEASE_S = 1.0
+
+
+class _Stop(enum.IntEnum):
+    NONE = 0
+    BEGUN = 1  # incoming connections are given back
+    DUE = 2  # this node's own connections close
+    OVERDUE = 3  # even those with `apart`
 
 
 class WaitingMoves:
@@ -57,7 +66,7 @@ class WaitingMoves:
         self._handles = handles
         self._limiter = limiter
         self._reconcile = reconcile
-        self._is_stopping = self._is_overdue = False
+        self._stop = _Stop.NONE
         self._declined: set[int] = set()
         self._requests: ReportQueue[HandleRef] = ReportQueue(
             node,
@@ -70,24 +79,32 @@ class WaitingMoves:
         """Propose postponements until cancelled."""
         await self._requests.run()
 
-    async def stop_by(self, hand_over_by: float) -> None:
-        """End the waits of a stopping node: for incoming connections now, and for its own as late as possible."""
-        self._is_stopping = True
+    async def stop_by(self, hand_over_by: float, close_timeout_s: float) -> None:
+        """
+        End the waits of a stopping node: for incoming connections now, and for its own as late as possible.
+
+        Args:
+            hand_over_by: Until then, resources with `apart` still close one at a time; see `pacing.staggering`.
+            close_timeout_s: The longest time that one of its handlers may take to close.
+        """
+        clock = self._node.clock
+        self._stop = _Stop.BEGUN
         self._reconcile(self._waiting())
-        settings = self._node.settings
-        latest_s = settings.drain_timeout_s - settings.close_timeout_s - _RELEASE_S
-        await self._node.clock.sleep(max(latest_s, hand_over_by - self._node.clock.now()))
-        self._is_overdue = True
+        await clock.sleep(max(self._node.settings.drain_timeout_s - close_timeout_s - _RELEASE_S, 0.0))
+        self._stop = _Stop.DUE
+        self._reconcile(self._waiting())
+        await clock.sleep(max(hand_over_by - clock.now(), 0.0))
+        self._stop = _Stop.OVERDUE
         self._reconcile(self._waiting())
 
-    def postpone(self, handle: Handle, failed_handoffs: int) -> bool:
+    def postpone(self, handle: Handle, failed_handoffs: float) -> bool:
         """Ask to keep *handle* open if its third party seems to have a limit (rule 1), and return whether it stays."""
         state = self._node.cluster.state
         if self._requests.holds(handle.token):
             return True
         if failed_handoffs < _FAILED_HANDOFFS and not self._limiter.is_slowed(handle.token):
             return False
-        if self._is_overdue or handle.token in self._declined or not supports(state.settings, Postpone):
+        if self._stop >= _Stop.DUE or handle.token in self._declined or not supports(state.settings, Postpone):
             return False
         if not may_postpone(state, handle.key, handle.token):
             return False
@@ -100,6 +117,9 @@ class WaitingMoves:
             return False
         if self._limiter.cooldowns.is_active(scope_name(assignment.resource, third_party)):
             return False  # it would keep other customers out of the window until its own cooldown ends
+        state = self._node.cluster.state
+        if assignment.group in state.per_node and assignment.group not in state.in_cooldown:
+            return False  # its next holder is always chosen first, so that is no sign of a rate limit
         assert assignment.holder is not None and assignment.target is not None
         # An operator has asked for a manual move, and is waiting for it.
         is_manual = bool(assignment.previous)
@@ -107,16 +127,16 @@ class WaitingMoves:
 
     def queue_arrival(self, assignment: Assignment, token: int, third_party: str) -> None:
         group = assignment.group
-        # The next holder is also chosen first under a limit per node, and without a group during anyone's cooldown.
-        expects_limit = bool(group) and group not in self._node.cluster.state.per_node
-        self.arrivals.queue(assignment.key, token, (third_party, group), expects_limit=expects_limit)
+        # Without a group, the next holder is also chosen first during anyone's cooldown.
+        self.arrivals.queue(assignment.key, token, (third_party, group), expects_limit=bool(group))
 
     def must_release(self, assignment: Assignment, record: Record) -> bool:
         """Return whether this node is stopping, and must end its part in a waiting move now (rule 3)."""
-        if not self._is_stopping or not self._waits(assignment, record):
+        if self._stop is _Stop.NONE or not self._waits(assignment, record):
             return False
         assert assignment.target is not None
-        return self._is_overdue or assignment.target.node == self._node.name
+        ends_at = _Stop.OVERDUE if requirements_of(record.definition).apart else _Stop.DUE
+        return self._stop >= ends_at or assignment.target.node == self._node.name
 
     def changed(self, handle: Handle) -> None:
         """Tell `arrivals` about the condition of *handle*."""

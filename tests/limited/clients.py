@@ -173,7 +173,9 @@ class Agents(AgentCluster):
 
     async def _attempt(self, hold):
         status, wait_s = await self._provider.request(hold.resource.id)
-        failure = FailedAttempt(f"HTTP {status}", status, retry_after_s=None if status == 502 else wait_s, reached=True)
+        failure = FailedAttempt(
+            f"HTTP {status}", status, retry_after_s=wait_s if status in (429, 503) else None, reached=True
+        )
         if status == 200:
             hold.ready()
             await self._provider.hold(hold.resource.id)

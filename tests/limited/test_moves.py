@@ -2,12 +2,15 @@
 
 import asyncio
 from collections import Counter
+from random import Random
 
 import pytest
 from msgspec.structs import replace
 
 from pydrm import Websocket
+from pydrm.agent.handles.kind import HandlerOptions
 from pydrm.core.commands.budgets import HoldBack
+from pydrm.core.commands.handles import Postpone
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.records.assignments import Phase
 from tests.limited.clients import DRAIN_TIMEOUT_S, Nodes, wait_while
@@ -132,7 +135,57 @@ def test_rejected_customer_holds_up_no_other(nodes, has_group):
     assert result.closed == 0
 
 
-def test_large_rejected_customer_costs_the_others_little_downtime():
+@sizes
+@pytest.mark.parametrize("status", [401, 429])
+def test_scattered_rejected_customers_postpone_nothing(nodes, status):
+    async def scenario(trial, provider, client):
+        Random(1).shuffle(provider.names)
+        await open_all(provider, client)
+        await client.stop("a")
+        await asyncio.sleep(1)
+        assert not any(isinstance(command, Postpone) for command in client.commands)
+
+    limits = [Customers(12 * nodes)]
+    result = Trial(scenario, limits, nodes=nodes, count=200 * nodes, status=status, fields=OWN_CREDENTIALS).run()
+
+    assert result.rejected > 4
+    assert result.closed == 0
+
+
+def test_limit_per_node_does_not_slow_a_stop():
+    async def scenario(trial, provider, client):
+        client.limit(HOST, connections_per_node=400)
+        await open_all(provider, client)
+        async with asyncio.timeout(trial.latency_s):
+            await client.stop("a")
+
+    Trial(scenario, count=450, latency_s=2).run()
+
+
+def test_stop_leaves_waiting_handlers_their_own_close_timeout():
+    flushed = []
+
+    async def scenario(trial, provider, client):
+        async def flushing(hold):
+            try:
+                await client._attempt(hold)
+            except asyncio.CancelledError:
+                await asyncio.sleep(8)
+                flushed.append(hold.resource.id)
+                raise
+
+        client._actor.script = flushing
+        agent = client.nodes["a"].agent
+        agent._handlers.kinds._options["actor"] = HandlerOptions(close_timeout_s=10)
+        await open_all(provider, client)
+        client.do(HoldBack("a", agent.incarnation, HOST, 60_000))
+        await client.stop("a")
+        assert len(flushed) == 10
+
+    Trial(scenario, count=30).run()
+
+
+def test_large_rejected_customer_keeps_no_other_closed_for_long():
     """It fills most of the first batch, and so looks like a limit of the whole host."""
 
     async def scenario(trial, provider, client):
@@ -142,7 +195,7 @@ def test_large_rejected_customer_costs_the_others_little_downtime():
         await client.stop("a")
         await settle(trial, provider, client)
 
-    assert Trial(scenario, [Customers(100)], count=450).run().downtime_s < 1
+    assert Trial(scenario, [Customers(180)], count=450).run().longest_s < 60
 
 
 def test_moves_do_not_queue_behind_resources_in_their_own_cooldowns():
