@@ -406,8 +406,8 @@ def test_command_does_not_rescan_unmovable_resources(monkeypatch: pytest.MonkeyP
 class LooksThroughAll(evening_out._Movable):
     """A replacement for `_Movable` that scans for movable resources of each weight, as older versions do."""
 
-    def __init__(self, state: State, draft: Draft, node: str, candidates: Candidates) -> None:
-        super().__init__(state, draft, node, candidates)
+    def __init__(self, state: State, draft: Draft, node: str, candidates: Candidates, shares) -> None:
+        super().__init__(state, draft, node, candidates, shares)
         lines: dict[int, list[tuple[ResourceClass, Queue[str]]]] = {}
         for line in state.index.lines(node):
             lines.setdefault(line[0][0], []).append(line)
