@@ -140,8 +140,8 @@ class Service:
         async with self._http.request(method, f"{replica.url}/links/{account}", json=body) as response:
             assert response.status == 204, await response.text()
 
-    async def set_lease_ttl(self, seconds: int) -> None:
-        running = next(replica for replica in self.replicas if replica.process.poll() is None)
+    async def set_lease_ttl(self, seconds: int, *, avoid: Replica | None = None) -> None:
+        running = next(replica for replica in self.replicas if replica.process.poll() is None and replica is not avoid)
         await asyncio.to_thread(running.client.settings.set, lease_ttl=seconds)
 
     async def states(self, replica: Replica) -> dict[str, str]:
@@ -312,7 +312,8 @@ async def a_replica_freezes(service: Service) -> None:
     sockets = service.provider.sockets
     await until(lambda: [account for account in sockets if len(sockets[account]) > 1], "connected twice")
     service.provider.overlaps.clear()
-    await service.set_lease_ttl(LONG_LEASE_S)
+    # The victim has lost its lease, so a request through it can fail until it has joined again.
+    await service.set_lease_ttl(LONG_LEASE_S, avoid=victim)
 
 
 async def a_deploy_rolls(service: Service) -> None:

@@ -216,6 +216,8 @@ def test_green_replicas_wait_until_they_find_the_blue_ones(deployment: Deploymen
         deployment.dns.expire()
 
     deployment.until(lambda: all(readiness(pod) == "ok" for pod in green))
+    # While a cache still lists the blue replicas, `init` repeats the call that formed their cluster, and succeeds.
+    deployment.dns.expire()
     assert "already formed" in green[0].cli("init", "--replicas", "3").stderr
     deployment.stop(blue)
 
