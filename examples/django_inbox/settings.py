@@ -12,7 +12,12 @@ PROVIDER_TIMEOUT = 60  # seconds of silence after which a connection counts as d
 
 if "PGDATABASE" in os.environ:
     # Each mailbox has a thread, so let the threads share a few connections.
-    database = {"ENGINE": "django.db.backends.postgresql", "NAME": os.environ["PGDATABASE"], "OPTIONS": {"pool": True}}
+    database = {
+        "ENGINE": "django.db.backends.postgresql",
+        "NAME": os.environ["PGDATABASE"],
+        "OPTIONS": {"pool": True},
+        "CONN_HEALTH_CHECKS": True,  # or the pool hands out broken connections after a database restart
+    }
 else:
     database = {
         "ENGINE": "django.db.backends.sqlite3",

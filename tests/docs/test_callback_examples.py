@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from unittest import mock
@@ -26,8 +27,11 @@ from django.db import models
 
 from pydrm import BlockingMessage, ResourceManager
 
-port, code = sys.argv[1:]
-database = {"NAME": "postgres", "USER": "postgres", "HOST": "127.0.0.1", "PORT": port}
+port, code, options = sys.argv[1:]
+database = {"NAME": "postgres", "USER": "postgres", "HOST": "127.0.0.1", "PORT": port, **eval(options)}
+if "OPTIONS" in database:
+    assert database["OPTIONS"]["pool"]
+    database["OPTIONS"]["pool"] = {"min_size": 1}  # the pool backs off after each broken connection
 settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.postgresql", **database}})
 django.setup()
 
@@ -62,9 +66,13 @@ def code_with(text):
 
 
 @pytest.mark.slow
-def test_django_callbacks_continue_after_the_database_drops_its_connections(tmp_path):
+@pytest.mark.parametrize("pooled", [False, True])
+def test_django_callbacks_continue_after_the_database_drops_its_connections(tmp_path, pooled):
+    advised = re.findall(r'^\| `(".+?)` \|', (ROOT / "docs/django-and-flask.md").read_text(), re.MULTILINE)
+    assert advised
+    options = "{" + ", ".join(advised if pooled else []) + "}"
     with postgres(tmp_path) as server:
-        command = [sys.executable, "-c", DJANGO_APP, str(server.port), code_with(".objects.")]
+        command = [sys.executable, "-c", DJANGO_APP, str(server.port), code_with(".objects."), options]
         result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
 
     assert result.stdout == "4\n", result.stderr
