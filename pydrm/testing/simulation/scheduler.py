@@ -40,6 +40,7 @@ class Scheduler:
         self.errors: list[str] = []
         self._queue: list[tuple[float, int, Callable[[], None]]] = []
         self._count = 0
+        self._on_close: list[Callable[[], None]] = []
 
     def call_at(self, when: float, call: Callable[[], None]) -> None:
         """Run *call* at *when*, outside of all loops."""
@@ -58,6 +59,19 @@ class Scheduler:
             self.now = now if now > at else at
             call()
         self.now = max(self.now, when)
+
+    def call_on_close(self, call: Callable[[], None]) -> None:
+        self._on_close.append(call)
+
+    def close(self) -> None:
+        """
+        Detach all clocks and loops from the simulation, so that it can be freed.
+
+        A hold refers to both from structs that the garbage collector doesn't track. A killed node still has its holds,
+        so they would form cycles that are never collected.
+        """
+        while self._on_close:
+            self._on_close.pop()()
 
 
 class SimLoop(asyncio.AbstractEventLoop):
@@ -79,6 +93,7 @@ class SimLoop(asyncio.AbstractEventLoop):
         self._waiting: list[asyncio.Handle] = []
         self._tasks: list[asyncio.Task[Any]] = []
         self._tasks_left = 100
+        scheduler.call_on_close(self._detach)
 
     # --- the scheduler's side ----------------------------------------------------------------------------------------
 
@@ -139,6 +154,13 @@ class SimLoop(asyncio.AbstractEventLoop):
                 break
         self._tasks.clear()
 
+    def _detach(self) -> None:
+        self.kill()
+        self.close_coroutines()
+        self._scheduler = Scheduler()
+        self._clock = lambda: 0.0
+        self._network = self._host = self._after_event = None
+
     def _schedule(self, when: float, handle: asyncio.Handle) -> None:
         if not self._gone:
             self._scheduler.call_at(when, partial(self.run, handle))
@@ -169,8 +191,9 @@ class SimLoop(asyncio.AbstractEventLoop):
         self, when: float, callback: Any, *args: Any, context: Context | None = None
     ) -> asyncio.TimerHandle:
         handle = asyncio.TimerHandle(when, callback, args, self, context)
-        delay = self._host.true_seconds(when - self.time())
-        self._schedule(self._scheduler.now + delay, handle)
+        if self._host is not None:
+            delay = self._host.true_seconds(when - self.time())
+            self._schedule(self._scheduler.now + delay, handle)
         return handle
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
