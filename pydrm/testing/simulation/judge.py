@@ -129,6 +129,10 @@ class Judge:
 
     def unsettled(self) -> str:
         """Return the reason why the cluster has not settled, or "" if it has."""
+        return self.unfinished() or self._unbalanced()
+
+    def unfinished(self) -> str:
+        """Like `unsettled`, but ignore the balance."""
         held = self._third_party.held()
         members = [node for node in self._nodes if not node.is_out]
         states = [node.state for node in members]
@@ -155,9 +159,6 @@ class Judge:
         for id in held:
             if id not in records:
                 return f"{id} is held but not defined"
-        loads = {node.member_name: sum(one[0].host is node.host for one in held.values()) for node in members}
-        if states[0] and _can_rebalance(states[0], loads, are_alike=self.nodes_are_alike):
-            return f"the load is unbalanced: {[*loads.values()]}"
         return ""
 
     def verdict(self) -> list[str]:
@@ -167,6 +168,15 @@ class Judge:
             if node.state is not None:
                 wrong += [f"{node.name}: {problem}" for problem in node.version.check(node.state)]
         return wrong
+
+    def _unbalanced(self) -> str:
+        held = self._third_party.held()
+        members = [node for node in self._nodes if not node.is_out]
+        state = members[0].state
+        loads = {node.member_name: sum(one[0].host is node.host for one in held.values()) for node in members}
+        if state and _can_rebalance(state, loads, are_alike=self.nodes_are_alike):
+            return f"the load is unbalanced: {[*loads.values()]}"
+        return ""
 
 
 def _can_rebalance(state: State, loads: Mapping[str, int], *, are_alike: bool) -> bool:

@@ -1,0 +1,73 @@
+"""`settle` waits for a node's assessment of itself, and for nothing else."""
+
+from __future__ import annotations
+
+import pytest
+
+from pydrm import Resource
+from pydrm.agent.health.self_check import SelfCheck
+from pydrm.testing.simulation import SimulatedCluster
+from tests.simulation.build import CLUSTERS
+from tests.simulation.test_webhooks import holder
+
+
+def failing_until_now(quarantine: float = 2.0) -> SimulatedCluster:
+    """
+    Return a cluster whose webhook is given up in about 20 s, because its next attempt is minutes away.
+
+    Its first holder has failed too and is down. The cluster remembers that, and is unsettled, until the webhook works.
+    """
+    cluster = SimulatedCluster(1, lease_ttl=10.0, settings={"quarantine": quarantine})
+    CLUSTERS.append(cluster)
+    cluster.run(2.0)
+    cluster.add(Resource.from_dict({**cluster.webhook("hook", once=False).to_dict(), "retry_schedule": [300]}), via="a")
+    cluster.run(1.0)
+    cluster.receiver_refuses()
+    first = holder(cluster)
+    cluster.publish("e", via="a")
+    cluster.run(22.0)
+    assert holder(cluster) != first
+    cluster.kill(first)
+    return cluster
+
+
+@pytest.mark.parametrize("quarantine", [2.0, 60.0])
+def test_assessment_may_outlast_the_limit(quarantine):
+    cluster = failing_until_now(quarantine)
+    began = cluster.scheduler.now
+
+    cluster.settle()
+
+    assert cluster.verify() == []
+    assert cluster.scheduler.now - began > 30.0
+    assert cluster.receiver.arrived == {("hook", "e"): 1}
+
+
+def test_assessment_that_never_ends_is_reported(monkeypatch):
+    cluster = failing_until_now()
+    second, began = holder(cluster), cluster.scheduler.now
+    assess = SelfCheck._assess
+
+    async def assess_unless_second(self, now):
+        if self._node.name != second:
+            await assess(self, now)
+
+    monkeypatch.setattr(SelfCheck, "_assess", assess_unless_second)
+
+    cluster.settle()
+
+    assert cluster.verify() == [f"not settled 30.0 s after all faults were cleared: {second} is or may be impaired"]
+    assert cluster.scheduler.now - began < 60.0
+
+
+def test_assessment_does_not_excuse_a_closed_resource():
+    """The third party stalls from shortly before the limit until shortly after it."""
+    cluster = failing_until_now()
+    loop = cluster.nodes[holder(cluster)].host.app
+    loop.call_later(27.0, cluster.third_party_stalls)
+    loop.call_later(28.0, lambda: cluster.add(Resource("late", kind="held"), via="a"))
+    loop.call_later(33.0, cluster.third_party_works)
+
+    cluster.settle()
+
+    assert cluster.verify() == ["not settled 30.0 s after all faults were cleared: late is held 0 times"]
