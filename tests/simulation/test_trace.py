@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import subprocess
 import sys
@@ -11,6 +12,7 @@ from random import Random
 import pytest
 
 from pydrm.testing.simulation.faults import live
+from pydrm.testing.simulation.scheduler import Scheduler, SimLoop
 from tests.simulation.build import holding
 
 
@@ -26,6 +28,36 @@ def test_same_seed_gives_the_same_run_in_every_process(options: list[str]):
 
     assert len(runs[0].splitlines()) > 20
     assert runs[0] == runs[1]
+
+
+def test_task_group_cancels_in_the_same_order_in_every_run():
+    """It keeps its tasks in a set, which would otherwise order them by memory address."""
+    tasks = []  # kept, so that the second run gets other addresses
+
+    def cancellations():
+        order = []
+
+        async def child(number):
+            try:
+                await asyncio.Event().wait()
+            finally:
+                order.append(number)
+
+        async def parent():
+            async with asyncio.TaskGroup() as group:
+                tasks.extend(group.create_task(child(number)) for number in range(100))
+
+        scheduler = Scheduler()
+        task = SimLoop(scheduler, "app", lambda: scheduler.now, None, None).create_task(parent())
+        scheduler.run_until(1.0)
+        task.cancel()
+        scheduler.run_until(2.0)
+        return order
+
+    first = cancellations()
+
+    assert len(first) == 100
+    assert cancellations() == first
 
 
 def test_trace_is_independent_of_wall_clock_time(monkeypatch: pytest.MonkeyPatch):

@@ -17,6 +17,7 @@ from asyncio import events
 from collections.abc import Callable
 from contextvars import Context
 from functools import partial
+from itertools import count
 from typing import Any
 
 __all__ = ["Scheduler", "SimLoop"]
@@ -33,11 +34,13 @@ class Scheduler:
     Attributes:
         now: Seconds of true time since the start.
         errors: A description of each uncaught exception.
+        task_numbers: Numbers the tasks of all loops.
     """
 
     def __init__(self) -> None:
         self.now = 0.0
         self.errors: list[str] = []
+        self.task_numbers = count()
         self._queue: list[tuple[float, int, Callable[[], None]]] = []
         self._count = 0
         self._on_close: list[Callable[[], None]] = []
@@ -203,7 +206,7 @@ class SimLoop(asyncio.AbstractEventLoop):
         return asyncio.Future(loop=self)
 
     def create_task(self, coro: Any, *, name: str | None = None, context: Context | None = None, **_: Any) -> Any:
-        task = asyncio.Task(coro, loop=self, name=name, context=context)
+        task = _NumberedTask(next(self._scheduler.task_numbers), coro, loop=self, name=name, context=context)
         if self._gone:
             coro.close()  # it will never start
         self._tasks.append(task)
@@ -273,6 +276,24 @@ class SimLoop(asyncio.AbstractEventLoop):
 
     def is_closed(self) -> bool:
         return self._gone
+
+
+class _NumberedTask(asyncio.Task[Any]):
+    """
+    A task whose hash doesn't depend on its memory address.
+
+    `TaskGroup` and `asyncio.wait` keep tasks in sets. Their order, such as that of cancellations, must be the same in
+    each run of a seed.
+    """
+
+    __slots__ = ("_number",)
+
+    def __init__(self, number: int, coro: Any, **options: Any) -> None:
+        self._number = number  # first, because asyncio registers the task in a set
+        super().__init__(coro, **options)
+
+    def __hash__(self) -> int:
+        return self._number
 
 
 def _finish(future: asyncio.Future[Any], result: Any, error: BaseException | None) -> None:
