@@ -6,8 +6,9 @@ import pytest
 
 from pydrm import Resource
 from pydrm.agent.health.self_check import SelfCheck
+from pydrm.core.decide.placement import placement
 from pydrm.testing.simulation import SimulatedCluster
-from tests.simulation.build import CLUSTERS
+from tests.simulation.build import CLUSTERS, holding
 from tests.simulation.test_webhooks import holder
 
 
@@ -60,14 +61,28 @@ def test_assessment_that_never_ends_is_reported(monkeypatch):
     assert cluster.scheduler.now - began < 60.0
 
 
-def test_assessment_does_not_excuse_a_closed_resource():
-    """The third party stalls from shortly before the limit until shortly after it."""
+@pytest.mark.parametrize(("start", "end"), [(27.0, 33.0), (31.0, 45.0)], ids=["at the limit", "after it"])
+def test_assessment_does_not_excuse_a_closed_resource(start, end):
     cluster = failing_until_now()
     loop = cluster.nodes[holder(cluster)].host.app
-    loop.call_later(27.0, cluster.third_party_stalls)
-    loop.call_later(28.0, lambda: cluster.add(Resource("late", kind="held"), via="a"))
-    loop.call_later(33.0, cluster.third_party_works)
+    loop.call_later(start, cluster.third_party_stalls)
+    loop.call_later(start + 1, lambda: cluster.add(Resource("late", kind="held"), via="a"))
+    loop.call_later(end, cluster.third_party_works)
 
     cluster.settle()
 
     assert cluster.verify() == ["not settled 30.0 s after all faults were cleared: late is held 0 times"]
+
+
+def test_assessment_that_has_ended_does_not_excuse_an_imbalance(monkeypatch):
+    cluster = holding(6)
+    cluster.kill("c")
+    cluster.run(4.0)
+    monkeypatch.setattr(placement, "begin_rebalancing", lambda *_: None)
+    began = cluster.scheduler.now
+    monkeypatch.setattr(cluster, "_assessing", lambda: {"c"} if 10 < cluster.scheduler.now - began < 12 else set())
+
+    cluster.settle()
+
+    assert "not settled 30.0 s after all faults were cleared: the load is unbalanced: [3, 3, 0]" in cluster.verify()
+    assert cluster.scheduler.now - began < 31.0
