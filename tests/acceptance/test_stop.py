@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import signal
 from pathlib import Path
-from statistics import median
 
 from tests.acceptance.scenario import LONG_TTL_S, MANY, make_scenario
 from tests.waiting import PATIENCE_S
 
 
 def test_stopped_node_hands_over_its_resources_one_by_one(tmp_path: Path, rounds: range) -> None:
-    """Most resources are without a holder for a small part of the time in which all are handed over."""
-    with make_scenario(tmp_path, lease_ttl_s=LONG_TTL_S) as scenario:
+    """Most resources stay open at any moment. The node needs many more of them than its window of handoffs, 48."""
+    with make_scenario(tmp_path, resources=1200, lease_ttl_s=LONG_TTL_S) as scenario:
         scenario.start_all()
         for number in rounds:
             leaving = "abc"[number % 3]
@@ -20,13 +19,14 @@ def test_stopped_node_hands_over_its_resources_one_by_one(tmp_path: Path, rounds
 
             stopped_s = scenario.cluster[leaving].terminate()
             exit_code = scenario.cluster[leaving].wait(timeout_s=PATIENCE_S)
-            settled_s = scenario.settle(scenario.others(leaving), stopped_s)
+            scenario.settle(scenario.others(leaving), stopped_s)
 
             assert exit_code == 0
-            assert len(lost) in (MANY // 3, MANY // 3 + 1)
-            gaps_s = [gap.seconds for gap in scenario.diary.gaps(lost, stopped_s)]
-            assert median(gaps_s) < (settled_s - stopped_s) / 2
-            assert max(gaps_s) < LONG_TTL_S / 2
+            assert len(lost) == 400
+            gaps = scenario.diary.gaps(lost, stopped_s)
+            closed_at_once = max(sum(other.from_s <= gap.from_s < other.until_s for other in gaps) for gap in gaps)
+            assert closed_at_once < len(lost) / 2
+            assert max(gap.seconds for gap in gaps) < LONG_TTL_S / 2
             assert scenario.diary.ended(stopped_s, nodes=scenario.others(leaving)) == []
             scenario.verify()
             scenario.settle("abc", scenario.cluster.start(leaving))
