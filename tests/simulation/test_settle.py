@@ -1,14 +1,17 @@
-"""`settle` waits for a node's assessment of itself, and for nothing else."""
+"""`settle` waits for a node's assessment of itself and for a stop, but doesn't let them hide a fault."""
 
 from __future__ import annotations
+
+import asyncio
 
 import pytest
 
 from pydrm import Resource
 from pydrm.agent.health.self_check import SelfCheck
 from pydrm.core.decide.placement import placement
+from pydrm.manager.lifecycle.handover import Handover
 from pydrm.testing.simulation import SimulatedCluster
-from tests.simulation.build import CLUSTERS, holding
+from tests.simulation.build import CLUSTERS, holding, loads
 from tests.simulation.test_webhooks import holder
 
 
@@ -86,3 +89,36 @@ def test_assessment_that_has_ended_does_not_excuse_an_imbalance(monkeypatch):
 
     assert "not settled 30.0 s after all faults were cleared: the load is unbalanced: [3, 3, 0]" in cluster.verify()
     assert cluster.scheduler.now - began < 31.0
+
+
+def delay_handovers(monkeypatch, seconds):
+    run = Handover.run
+
+    async def run_later(self):
+        await asyncio.sleep(seconds)
+        await run(self)
+
+    monkeypatch.setattr(Handover, "run", run_later)
+
+
+@pytest.mark.parametrize("seconds", [2.5, 10.0], ids=["during the rest", "after it"])
+def test_stop_in_progress_ends_and_the_node_is_restarted(monkeypatch, seconds):
+    cluster = holding(6)
+    delay_handovers(monkeypatch, seconds)
+    cluster.stop("a")
+
+    cluster.settle()
+    cluster.stay_at_rest(20.0)
+
+    assert cluster.verify() == []
+    assert loads(cluster) == [2, 2, 2]
+
+
+def test_stop_that_never_ends_is_reported(monkeypatch):
+    cluster = holding(6)
+    delay_handovers(monkeypatch, 3600.0)
+    cluster.stop("a")
+
+    cluster.settle()
+
+    assert cluster.verify() == ["not settled 30.0 s after all faults were cleared: a is still stopping"]

@@ -138,6 +138,10 @@ class Judge:
         states = [node.state for node in members]
         if any(node.asked for node in self._nodes):
             return "some requests are still pending"
+        for node in members:
+            # The replicated state doesn't show a stop until the node has proposed its drain.
+            if node.is_stopping:
+                return f"{node.name} is still stopping"
         for state in states:
             if state is None:
                 return "some nodes are not running"

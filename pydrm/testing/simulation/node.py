@@ -73,6 +73,12 @@ class SimulatedNode:
         return getattr(self._node, "name", self.name)
 
     @property
+    def is_stopping(self) -> bool:
+        """Whether its process is running, but has begun to stop."""
+        stopping = getattr(self._node, "_stopping", None)  # another version may have none
+        return stopping is not None and stopping.is_set()
+
+    @property
     def applied(self) -> int:
         node = self._node
         return node.engine.status().applied if node is not None else 0
