@@ -65,6 +65,7 @@ RELEASED = {
     "DiscardWaiting": (87, 6, "NONE"),
     "RecordFirstLists": (95, 7, "NONE"),
     "Blame": (97, 7, "FEW"),
+    "Postpone": (98, 9, "FEW"),
 }
 
 
