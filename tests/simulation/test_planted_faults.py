@@ -53,7 +53,7 @@ class Guard:
     needs: str = "request"
 
 
-# --- S1: a log is cut at each message ---------------------------------------------------------------------------------
+# --- S1: a follower truncates entries that don't conflict -------------------------------------------------------------
 
 
 def without_only_news(patch: pytest.MonkeyPatch) -> None:
@@ -67,7 +67,7 @@ def a_leader_dies_while_it_sends_again() -> list[str]:
     return [f"{command!r} was acknowledged and is lost" for command in commands if command not in there]
 
 
-# --- S4: a log that has diverged never comes together again -----------------------------------------------------------
+# --- S4: a diverged follower never converges with the leader ----------------------------------------------------------
 
 
 def without_back_to_commit(patch: pytest.MonkeyPatch) -> None:
@@ -96,7 +96,7 @@ def an_acknowledgement_comes_late() -> list[str]:
     return [f"a had {command!r} applied, and nobody else has it" for command in alone]
 
 
-# --- S2, S3, S6: a snapshot ends what was only begun, or what was promised --------------------------------------------
+# --- S2, S3, S6: a snapshot commits unverified entries, or discards acknowledged ones ---------------------------------
 
 
 def without_a_bound_on_what_is_committed(patch: pytest.MonkeyPatch) -> None:
@@ -132,7 +132,7 @@ def a_snapshot_is_offered_to_somebody_with_a_longer_log() -> list[str]:
     return [f"{lost} acknowledged entries are thrown away"] if lost else []
 
 
-# --- S8: whoever got a vote does not count ----------------------------------------------------------------------------
+# --- S8: added voters count towards the quorum too late ---------------------------------------------------------------
 
 
 def without_votes_from_the_log(patch: pytest.MonkeyPatch) -> None:
@@ -144,7 +144,7 @@ def two_of_five_are_back() -> list[str]:
     return ["two of five elect a leader"] if ever_led(grown_to_five_and_two_are_back()) else []
 
 
-# --- S7: a request is answered with what became of another ------------------------------------------------------------
+# --- S7: a restarted process reuses request ids, and gets another request's response ----------------------------------
 
 
 def a_process_is_killed_and_asks_again() -> list[str]:

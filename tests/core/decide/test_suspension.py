@@ -69,7 +69,7 @@ def test_a_resumed_resource_is_held_again() -> None:
 
 
 def test_resume_before_the_release_completes_causes_one_release() -> None:
-    """A release is never cancelled."""
+    """Only the holder can take back a release."""
     c = cluster("a", resources=["r"])
     old = c.token("r")
     pause(c, "r")
