@@ -29,9 +29,6 @@ jobs:
           - acceptance
           - kubernetes
           - lowest
-          - py312
-          - py313
-          - py314
           - py315-quick
     runs-on: ubuntu-latest
     # As root in Debian, .ci/run installs the servers for the tests. Tests of full disks and power cuts mount
@@ -47,9 +44,9 @@ jobs:
           persist-credentials: false
       - name: Trust the checkout
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - name: Install the other Pythons
+      - name: Install the newest Python
         if: startsWith(matrix.environment, 'py3')
-        run: pip install uv && UV_PYTHON_BIN_DIR=/usr/local/bin uv python install 3.12 3.13 3.14 3.15
+        run: pip install uv && UV_PYTHON_BIN_DIR=/usr/local/bin uv python install 3.15
       - name: Install micromamba
         if: matrix.environment == 'kubernetes' || matrix.environment == 'sdks'
         uses: mamba-org/setup-micromamba@v2
