@@ -80,3 +80,26 @@ def test_position_round_trips_through_its_checkpoint() -> None:
     position = StreamPosition("d", {"s": Mark("1-0", 1), "t": Mark(NONE, 0)})
 
     assert StreamPosition.read(position.to_json()) == position
+
+
+@pytest.mark.parametrize("order", ["st", "ts"])
+@pytest.mark.parametrize("ahead", ["", "s", "t", "st"])
+def test_each_stream_keeps_its_own_start_and_flag(order: str, ahead: str) -> None:
+    marks = {"s": Mark("5-0", 5, "s" in ahead), "t": Mark("9-0", 7, "t" in ahead)}
+    position = StreamPosition("d", {stream: marks[stream] for stream in order}, "p", 1, {"s": "1-0", "t": "2-0"})
+
+    saved: Any = position.to_json()
+    reordered = {**saved, "marks": dict(reversed(saved["marks"].items()))}
+
+    assert StreamPosition.read(saved) == StreamPosition.read(reordered) == position
+
+
+@pytest.mark.parametrize("order", ["st", "ts"])
+@pytest.mark.parametrize(("moved", "kept"), [("s", "t"), ("t", "s")])
+def test_new_id_leaves_the_other_stream_and_the_primary(order: str, moved: str, kept: str) -> None:
+    marks, starts = {"s": Mark("5-0", 5), "t": Mark("9-0", 7)}, {"s": "1-0", "t": "2-0"}
+    position = StreamPosition("d", {stream: marks[stream] for stream in order}, "p", 1, starts)
+
+    after = position.with_ids({moved: "20-0"})
+
+    assert after == StreamPosition("", {moved: Mark("20-0", 0, is_ahead=True), kept: marks[kept]}, "p", 1, starts)
