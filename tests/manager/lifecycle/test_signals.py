@@ -5,6 +5,7 @@ What a signal does to a process that has a node.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import multiprocessing
 import os
 import signal
@@ -15,12 +16,14 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+import uvicorn
+from starlette.applications import Starlette
 
 from pydrm import ConfigurationError, Hold, Resource, ResourceManager, Unavailable
 from pydrm.manager.lifecycle import signals
 from pydrm.manager.lifecycle.signals import until_signal, watch_sigterm
 from pydrm.testing.ports import Ports
-from tests.waiting import PATIENCE_S
+from tests.waiting import PATIENCE_S, until
 
 HEEDED = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 
@@ -179,6 +182,64 @@ def test_signal_before_run_hands_over_and_exits(number: signal.Signals):
     assert events == ["handed over"]
     assert ended.value.code == 0
     assert signal.getsignal(number) is signal.SIG_DFL
+
+
+@pytest.mark.parametrize("is_nested", [False, True], ids=["one manager", "two managers"])
+@pytest.mark.parametrize(("number", "ending"), [(signal.SIGTERM, SystemExit), (signal.SIGINT, KeyboardInterrupt)])
+def test_signal_that_uvicorn_raises_again_does_not_interrupt_the_handover(number, ending, is_nested):
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    events: list[str] = []
+
+    async def serve(drm: ResourceManager) -> None:
+        asyncio.get_running_loop().call_soon(signal.raise_signal, number)
+        await uvicorn.Server(uvicorn.Config(Starlette(), host="127.0.0.1", port=0, log_config=None)).serve()
+
+    async def program() -> None:
+        async with ResourceManager(cluster="other", node="a") if is_nested else contextlib.nullcontext():
+            try:
+                await held_until_left(events, then=serve)
+            finally:
+                events.append("left")
+
+    with pytest.raises(ending):
+        asyncio.run(program())
+
+    assert events == ["handed over", "left"]
+
+
+def test_cancellation_and_second_signal_do_not_wait_for_the_handover(monkeypatch: pytest.MonkeyPatch):
+    events: list[object] = []
+    monkeypatch.setattr(signals, "ONE_SIGNAL_S", -1)
+    monkeypatch.setattr(os, "_exit", events.append)
+
+    async def program() -> None:
+        drm = ResourceManager(cluster="orders", node="a", close_timeout=PATIENCE_S)
+        task, may_close = asyncio.current_task(), asyncio.Event()
+
+        @drm.handler
+        async def slow(hold: Hold) -> None:
+            hold.ready()
+            try:
+                await asyncio.Event().wait()
+            finally:
+                if "left" not in events:  # afterwards, the signal would kill pytest
+                    signal.raise_signal(signal.SIGTERM)
+                    task.cancel()
+                await may_close.wait()
+                events.append("closed")
+
+        with contextlib.suppress(SystemExit):
+            async with drm:
+                await drm.add(Resource("r1", kind="slow"))
+                await until(lambda: drm.resource("r1")["state"] == "open")
+                signal.raise_signal(signal.SIGTERM)
+        events.append("left")
+        may_close.set()
+        await drm.stop()
+
+    asyncio.run(program())
+
+    assert events == [128 + signal.SIGTERM, "left", "closed"]
 
 
 def test_signal_while_waiting_for_quorum_exits(tmp_path: Path):
