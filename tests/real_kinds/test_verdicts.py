@@ -232,6 +232,57 @@ def test_working_links_are_never_failing():
     run(scenario)
 
 
+def test_outage_of_the_own_network_is_not_blamed_on_customers():
+    """A third of the customers are offline, and one flaps. Only those with evidence against them are blamed."""
+    is_cut = False
+
+    def customer(kind, *, sends=True, is_offline=False, flaps=False):
+        requests = count()
+
+        async def serve(request):
+            if is_cut or is_offline:
+                await asyncio.sleep(FOREVER)
+            if flaps and next(requests) in (0, 2):
+                return web.Response(status=500)
+            if kind == "websocket":
+                response = web.WebSocketResponse()
+                send = partial(response.send_str, "good")
+            else:
+                response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
+                send = partial(response.write, b"data: good\n\n")
+            await response.prepare(request)
+            for _ in range(8 if flaps else FOREVER):
+                if is_cut or not sends:
+                    await asyncio.sleep(FOREVER)
+                await send()
+                await asyncio.sleep(5)
+            return response
+
+        pings = {"ping_interval": 3600} if kind == "websocket" else {}
+        return kind, serve, {"on_message": "store", "idle_timeout": 35, **pings}
+
+    async def scenario(cluster):
+        nonlocal is_cut
+        working = {kind: customer(kind) for kind in ("websocket", "http_stream")}
+        working["flapping"] = customer("http_stream", flaps=True)
+        offline = {f"offline {kind}": customer(kind, is_offline=True) for kind in ("websocket", "http_stream")}
+        a, b = await start(cluster, {**working, **offline, "silent": customer("http_stream", sends=False)})
+        await asyncio.sleep(150)
+        assert [id for id in working if b.resource(id)["origin"]] == []
+        kind, serve, fields = customer("http_stream", sends=False)
+        await b.add(Resource("new", kind=kind, url=f"http://{await cluster.serve_http(serve)}/", **fields))
+        await asyncio.sleep(5)
+
+        is_cut = True
+        await asyncio.sleep(60)
+        seen = await verdicts_around_deploy(a, b, 120)
+
+        origins = {id: {origin for origin, _ in verdicts} for id, verdicts in seen.items()}
+        assert origins == {id: {"unknown"} for id in [*working, *offline, "new"]} | {"silent": {"third_party"}}
+
+    run(scenario)
+
+
 def test_failed_messages_are_forgotten_after_15_quiet_minutes():
     async def scenario(cluster):
         _, b = await start(cluster, {"r": socket("bad", "bad", "bad")})
