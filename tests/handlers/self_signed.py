@@ -20,12 +20,12 @@ class SelfSigned:
         certificate: The PEM file, which is also the CA that clients have to trust.
     """
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, *, is_expired: bool = False) -> None:
         directory.mkdir()
         self.certificate, self._key = directory / "server.pem", directory / "server.key"
         key = ec.generate_private_key(ec.SECP256R1())
         name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, directory.name)])
-        now = datetime.now(UTC)
+        now = datetime.now(UTC) - timedelta(days=2 if is_expired else 0)
         certificate = (
             x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number())
             .not_valid_before(now - timedelta(days=1))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from typing import Any
+from uuid import UUID
 
 import pytest
 
@@ -65,6 +66,11 @@ def test_an_entry_without_a_name_is_reported_and_makes_the_list_incomplete(entry
     assert made.nameless
     assert made.rejected[0].startswith("entry 2 has no usable id")
     assert list(made.definitions) == ["r1"]
+
+
+@pytest.mark.parametrize(("id", "name"), [(UUID(int=1), "UUID"), (b"r1", "bytes"), (False, "bool")])
+def test_error_names_the_type_of_an_unusable_id(id: object, name: str) -> None:
+    assert read({"id": id}).rejected == [f"entry 1 has no usable id: expected a string or an integer, not {name}"]
 
 
 @pytest.mark.parametrize(
