@@ -17,6 +17,7 @@ from functools import lru_cache
 from typing import Any
 
 from pydrm.core.state.records.events import DISABLED
+from pydrm.text.wording import DETAILS_HIDDEN
 
 __all__ = ["IS_READ_ONLY", "may_request", "visible"]
 
@@ -43,8 +44,6 @@ _PATHS = {
     "/v1/webhooks/failed",
     "/v1/webhooks/waiting",
 }
-
-_HIDDEN = "[details hidden]"
 
 # The fields that may quote a failure.
 _TEXTS = ("because", "detail", "here", "reason", "text", "why")
@@ -88,7 +87,7 @@ def _text(row: Mapping[str, Any], name: str) -> str:
 # Cached because thousands of resources often fail with the same text.
 @lru_cache(maxsize=256)
 def _summary(failure: str) -> str:
-    return f"{', '.join(dict.fromkeys(_PHRASE.findall(failure)))} {_HIDDEN}".lstrip()
+    return f"{', '.join(dict.fromkeys(_PHRASE.findall(failure)))} {DETAILS_HIDDEN}".lstrip()
 
 
 def _has_trusted_texts(row: Mapping[str, Any]) -> bool:

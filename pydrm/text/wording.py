@@ -1,5 +1,5 @@
 """
-Rewords the few texts of the replicated state that use terms which the manual doesn't.
+Texts that other code recognizes, and those of the replicated state that use terms which the manual doesn't.
 
 Rejections and the reasons of deliveries are part of the state's digest, so `core` must produce them unchanged, and
 stored data contains them. They are reworded on their way to the user instead.
@@ -8,6 +8,12 @@ stored data contains them. They are reworded on their way to the user instead.
 from __future__ import annotations
 
 import re
+
+# The command line and the admin page recognize these two, also from nodes of other releases, so don't reword them.
+# The `cause` of a failure about which nothing is known.
+UNKNOWN_CAUSE = "an error occurred"
+# What a read-only token sees of an error, after any well-known phrases in it.
+DETAILS_HIDDEN = "[details hidden]"
 
 _STORED_UNKNOWN = "unknown: whoever tried it did not say what became of it"
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from importlib.resources import files
+
 import pytest
 
+from pydrm.agent.handles.failure import FailedAttempt
 from pydrm.core.decide.event_store import UNKNOWN, EventStoreDraft
 from pydrm.core.state.records import events
 from pydrm.core.state.state import State
-from pydrm.text.wording import UNKNOWN_RESULT, as_stored, reworded
+from pydrm.text.wording import DETAILS_HIDDEN, UNKNOWN_CAUSE, UNKNOWN_RESULT, as_stored, reworded
 
 
 @pytest.mark.parametrize(
@@ -35,3 +38,11 @@ def test_other_text_is_unchanged():
     text = "HTTP 507: the ledger is full: it holds 3 events"
 
     assert reworded(text) == as_stored(text) == text
+
+
+def test_admin_page_recognizes_the_texts_that_nodes_send() -> None:
+    script = files("pydrm.admin.page").joinpath("format.js").read_text("utf-8")
+
+    assert FailedAttempt("").summary == UNKNOWN_CAUSE
+    assert f'const UNKNOWN_CAUSE = "{UNKNOWN_CAUSE}";' in script
+    assert f'const DETAILS_HIDDEN = "{DETAILS_HIDDEN}";' in script

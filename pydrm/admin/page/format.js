@@ -1,5 +1,9 @@
 // Formats figures for display. A missing figure is shown as a dash.
 
+// As in pydrm/text/wording.py.
+export const UNKNOWN_CAUSE = "an error occurred";
+const DETAILS_HIDDEN = "[details hidden]";
+
 export const NONE = "–";
 
 // Not Intl.NumberFormat, whose first use blocks the page while it loads the locale data.
@@ -32,7 +36,7 @@ export function failure({ failing_since: since, origin, origin_since: originSinc
 }
 
 /** Return the detail of a row, or its cause if there is none or a read-only token sees nothing of it. */
-export const errorOf = ({ detail, cause }) => (cause && ["", "[details hidden]"].includes(detail) ? cause : detail);
+export const errorOf = ({ detail, cause }) => (cause && ["", DETAILS_HIDDEN].includes(detail) ? cause : detail);
 
 /** Return a time of day, such as 12:03:04. */
 export const timeOfDay = (date) => date.toLocaleTimeString(undefined, { hourCycle: "h23" });
