@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from contextvars import copy_context
+from itertools import permutations
 
 import pytest
 
@@ -120,3 +121,24 @@ def test_only_errors_of_the_present_failure_are_taken_from_the_history(rows, det
         state.history.add(HistoryRow(state.history.next_number, at_ms, "ann", happened, cause, detail=text))
 
     assert resource_row(state, "ann")["detail"] == detail
+
+
+ERROR_ROWS = {
+    "KeyError": (Happened.FAILS, Cause.REPORTED, "KeyError"),
+    "timeout": (Happened.FAILS, Cause.REPORTED, "waiting for a thread; last failure: timeout"),
+    "refused": (Happened.MOVES, Cause.GIVEN_UP, "2 failures: refused"),
+}
+
+
+@pytest.mark.parametrize("first_ms", [10_000, 100_000], ids=["earlier origin", "same origin"])
+@pytest.mark.parametrize(("first", "second"), list(permutations(ERROR_ROWS, 2)))
+def test_each_resource_shows_the_later_of_its_two_errors(first, second, first_ms):
+    state = build.cluster("a", resources=["ann", "bob"]).state
+    for id, errors in {"ann": (first, second), "bob": (second, first)}.items():
+        state.failing.put(id, Failing(id, since_ms=1, fault=Fault(), origin_since_ms=100_000))
+        for at_ms, error in zip((first_ms, 101_000), errors, strict=True):
+            happened, cause, text = ERROR_ROWS[error]
+            state.history.add(HistoryRow(state.history.next_number, at_ms, id, happened, cause, detail=text))
+
+    assert resource_row(state, "ann")["detail"] == f"last failure: {second}"
+    assert resource_row(state, "bob")["detail"] == f"last failure: {first}"
