@@ -3,6 +3,7 @@
 import asyncio
 from collections import Counter
 from random import Random
+from statistics import median
 
 import pytest
 from msgspec.structs import replace
@@ -13,6 +14,7 @@ from pydrm.core.commands.budgets import HoldBack
 from pydrm.core.commands.handles import Postpone
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.records.assignments import Phase
+from tests.docs.pages import blocks
 from tests.limited.clients import DRAIN_TIMEOUT_S, Nodes, wait_while
 from tests.limited.provider import HOST, Bucket, Customers, Outage, Provider, now
 from tests.limited.trial import Trial, deploy, open_all, rebalance, settle
@@ -290,3 +292,59 @@ def test_overlap_closes_nothing_early():
 
     assert result.rejected > 0
     assert result.longest_s == 0
+
+
+@pytest.mark.parametrize(
+    ("overlap", "limits"), [(False, {}), (True, {}), (True, {"connections": 18})], ids=["plain", "overlap", "no room"]
+)
+def test_next_holder_only_holds_once_it_may_connect(overlap, limits):
+    async def scenario(trial, provider, client):
+        async def on_assigned(hold):
+            holders[hold.resource.id] = {name for name, drm in client.managers.items() if drm.holds(hold.resource)}
+
+        holders = {}
+        for drm in client.managers.values():
+            drm.on_assigned(on_assigned)
+        await open_all(provider, client)
+        await client.drm.budgets.set(HOST, connects_per_second=1, **limits)
+        moving = {id for id in provider.names if holders[id] == {"a"}}
+        holders.clear()
+
+        draining = asyncio.create_task(client.drm.drain("a", timeout=60))
+        while not draining.done():
+            unmoved = (moving & provider.open.keys()) - holders.keys()
+            assert not any(client.managers[name].holds(id) for name in "bc" for id in unmoved)
+            await asyncio.sleep(0.1)
+        await settle(trial, provider, client)
+
+        overlapped = {"a"} if overlap and not limits else set()
+        assert len(moving) == 6
+        assert holders == {id: {client.drm.resource(id)["holder"], *overlapped} for id in moving}
+        if overlapped:
+            provider.held_twice.clear()
+
+    assert Trial(scenario, client=Nodes, count=18, fields={"overlap": overlap}).run().closed == 0
+
+
+def test_retries_of_rejected_customers_do_not_take_the_turns_of_moves():
+    results = [Trial(deploy, [Customers(5)], count=90, seed=seed).run() for seed in range(9)]
+
+    assert median(result.downtime_s for result in results) < 20
+
+
+@pytest.mark.parametrize("has_hook", [False, True])
+def test_documented_hook_avoids_rejections_where_a_closed_connection_still_counts(has_hook):
+    [hook] = [block.code for block in blocks("python") if "def wait_for_provider" in block.code]
+
+    async def scenario(trial, provider, client):
+        if has_hook:
+            exec(hook, {"drm": client.managers["a"], "asyncio": asyncio})
+        await open_all(provider, client)
+        provider._wait_s = lambda name, at_s: max(provider._closed_at.get(name, now()) + 1 - now(), 0)
+        await client.stop("a")
+        await settle(trial, provider, client)
+
+    result = Trial(scenario, client=Nodes, count=60).run()
+
+    assert (result.accepted, result.closed) == (20, 0)
+    assert (result.rejected == 0) == (result.longest_s < 2) == has_hook
