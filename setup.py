@@ -19,7 +19,8 @@ class BuildWithPages(build_py):
         for page in (ROOT / "docs").rglob("*.md"):
             copy = Path(self.build_lib) / "pydrm" / page.relative_to(ROOT)
             copy.parent.mkdir(parents=True, exist_ok=True)
-            copyfile(page, copy)
+            # In the repository, changes.md only links to the changelog.
+            copyfile(ROOT / "CHANGELOG.md" if page.name == "changes.md" else page, copy)
 
 
 setup(cmdclass={"build_py": BuildWithPages})

@@ -25,3 +25,4 @@ def test_the_wheel_carries_the_pages_and_the_files_of_the_admin_page(
     names = zipfile.ZipFile(wheel).namelist()
 
     assert {"pydrm/docs/limits.md", "pydrm/docs/decisions/0014-leases.md", "pydrm/admin/page/main.js"} <= set(names)
+    assert zipfile.ZipFile(wheel).read("pydrm/docs/changes.md") == (tmp_path / "source/CHANGELOG.md").read_bytes()
