@@ -1,4 +1,4 @@
-"""Operators alert on `event_name`, so docs/monitoring.md lists every event that can be logged as an error."""
+"""Operators alert on `event_name`, so docs/reference/monitoring.md lists every event that can be logged as an error."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def event_names_of_extra(call: ast.Call, function: ast.AST) -> list[str]:
 
 
 def test_every_error_event_is_documented() -> None:
-    section = (ROOT / "docs/monitoring.md").read_text().split("### Log events")[1]
+    section = (ROOT / "docs/reference/monitoring.md").read_text().split("## Log events")[1]
     first_cells = re.findall(r"^\| (.+?) \|", section, re.MULTILINE)
     documented = set(re.findall(r"`(.+?)`", " ".join(first_cells)))
 
