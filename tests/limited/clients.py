@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import itertools
 import tempfile
 from random import Random
 
@@ -191,10 +192,14 @@ class Naive:
     A shard's replacement is ready as soon as it stops, and `LEASE_TTL_S` after it crashes. Nothing is rebalanced.
     """
 
+    # The range of the factor for each delay.
+    JITTER = (0.5, 1.5)
+
     def __init__(self, trial, provider):
         self._trial = trial
         self._provider = provider
         self._random = Random(trial.seed)
+        self._node_of = dict(zip(provider.names, itertools.cycle(trial.node_names)))
         self._connections = {}
         self._requests = []
 
@@ -205,7 +210,7 @@ class Naive:
         pass
 
     async def stop(self, name, down_s=0.01):
-        shard = list(self._connections)[self._trial.node_names.index(name) :: self._trial.nodes]
+        shard = [resource for resource in self._connections if self._node_of[resource] == name]
         for resource in shard:
             self._connections[resource].cancel()
         await asyncio.sleep(down_s)
@@ -235,19 +240,25 @@ class Naive:
 
     def _connect(self, names):
         for name in names:
-            self._connections[name] = asyncio.create_task(self._repeat(name, self._provider.hold))
+            self._connections[name] = asyncio.create_task(self._repeat(name, self._hold))
+
+    async def _hold(self, name):
+        await self._provider.hold(name)
 
     async def _repeat(self, name, after_success):
         while True:
             await self._retry(name)
             await after_success(name)
 
-    async def _retry(self, name):
+    async def _retry(self, name, **details):
         for delay_s in self._backoff():
-            status, wait_s = await self._provider.request(name)
+            status, wait_s = await self._request(name, **details)
             if status == 200:
                 return
-            await asyncio.sleep(wait_s + delay_s * self._random.uniform(0.5, 1.5))
+            await asyncio.sleep(wait_s + delay_s * self._random.uniform(*self.JITTER))
+
+    async def _request(self, name):
+        return await self._provider.request(name)
 
     def _backoff(self):
         """Yield the delays of `websockets.client.backoff`, which cannot be seeded."""

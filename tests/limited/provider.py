@@ -30,6 +30,13 @@ class Window:
 
 
 @dataclass(frozen=True)
+class Concurrency:
+    """A number of requests in progress at once."""
+
+    requests: int
+
+
+@dataclass(frozen=True)
 class Errors:
     """Rejects a share of the requests at random."""
 
@@ -69,6 +76,62 @@ def now():
     return asyncio.get_running_loop().time()
 
 
+class Meter:
+    """
+    Applies *limits* to the requests that a provider counts together, such as those of one address.
+
+    Attributes:
+        in_flight: The requests in progress. A provider with a `Concurrency` limit must keep it up to date.
+    """
+
+    def __init__(self, limits, random):
+        self.bans = self.in_flight = 0
+        self._limits = limits
+        self._random = random
+        self._tokens = math.inf
+        self._filled_s = self._banned_until_s = 0
+        self._windows = Counter()
+        self._rejected_s = []
+
+    def wait_s(self, at_s):
+        """Count a request. Return 0 to accept it, or else the seconds until one may succeed."""
+        if wait_s := self._apply_limits(at_s):
+            self._rejected_s.append(at_s)
+        return wait_s
+
+    def _apply_limits(self, at_s):
+        for limit in self._limits:
+            match limit:
+                case Lifted(after_s) if at_s > after_s:
+                    break
+                case Ban(rejections) if self._is_banned(rejections, at_s):
+                    return self._banned_until_s - at_s
+                case Bucket(per_s, burst):
+                    self._tokens = min(self._tokens + per_s * (at_s - self._filled_s), burst)
+                    self._filled_s = at_s
+                    if self._tokens < 1:
+                        return (1 - self._tokens) / per_s
+                    self._tokens -= 1
+                case Window(requests, seconds):
+                    self._windows[at_s // seconds] += 1
+                    if self._windows[at_s // seconds] > requests:
+                        return seconds - at_s % seconds
+                case Concurrency(requests) if self.in_flight >= requests:
+                    return 1
+                case Errors(share) if self._random.random() < share:
+                    return 1
+                case Outage(from_s, until_s) if from_s <= at_s < until_s:
+                    return 5
+        return 0
+
+    def _is_banned(self, rejections, at_s):
+        recent = sum(at > at_s - 60 for at in self._rejected_s[-rejections:])
+        if at_s >= self._banned_until_s and recent == rejections:
+            self._banned_until_s = at_s + BAN_S
+            self.bans += 1
+        return at_s < self._banned_until_s
+
+
 class Provider:
     """
     The limits of a `Trial` apply once `begin` is called.
@@ -85,16 +148,18 @@ class Provider:
         self.accepted = []
         self.rejected = []
         self.held_twice = set()
-        self.bans = 0
         self.began = None
         self._trial = trial
         self._random = Random(trial.seed)
         self._blocked = {name for one in trial.limits if isinstance(one, Customers) for name in self.names[: one.count]}
         self._closed_at = {}
         self._gaps = []
-        self._tokens = math.inf
-        self._filled_s = self._banned_until_s = self._down_until = 0
-        self._windows = Counter()
+        self._down_until = 0
+        self._meter = Meter(trial.limits, self._random)
+
+    @property
+    def bans(self):
+        return self._meter.bans
 
     def begin(self):
         self.began = now()
@@ -171,31 +236,4 @@ class Provider:
 
     def _wait_s(self, name, at_s):
         """Return 0 to accept a request, or else the seconds until one may succeed."""
-        for limit in self._trial.limits:
-            match limit:
-                case Lifted(after_s) if at_s > after_s:
-                    break
-                case Ban(rejections) if self._is_banned(rejections, at_s):
-                    return self._banned_until_s - at_s
-                case Bucket(per_s, burst):
-                    self._tokens = min(self._tokens + per_s * (at_s - self._filled_s), burst)
-                    self._filled_s = at_s
-                    if self._tokens < 1:
-                        return (1 - self._tokens) / per_s
-                    self._tokens -= 1
-                case Window(requests, seconds):
-                    self._windows[at_s // seconds] += 1
-                    if self._windows[at_s // seconds] > requests:
-                        return seconds - at_s % seconds
-                case Errors(share) if self._random.random() < share:
-                    return 1
-                case Outage(from_s, until_s) if from_s <= at_s < until_s:
-                    return 5
-        return 5 if name in self._blocked else 0
-
-    def _is_banned(self, rejections, at_s):
-        recent = sum(at > now() - 60 for at, _ in self.rejected[-rejections:])
-        if at_s >= self._banned_until_s and recent == rejections:
-            self._banned_until_s = at_s + BAN_S
-            self.bans += 1
-        return at_s < self._banned_until_s
+        return self._meter.wait_s(at_s) or (5 if name in self._blocked else 0)
