@@ -8,13 +8,13 @@ import pytest
 
 from tests.docs.pages import ROOT
 
-INTERNALS = (ROOT / "docs/internals.md").read_text()
+INTERNALS = (ROOT / "docs/development/internals.md").read_text()
 
 
 @pytest.mark.parametrize(
     ("page", "folders"),
     [
-        ("docs/internals.md", ["", "pydrm", "pydrm/agent/handles"]),
+        ("docs/development/internals.md", ["", "pydrm", "pydrm/agent/handles"]),
         ("docs/decisions/0047-outages.md", ["", "pydrm", "pydrm/agent"]),
         ("CONTRIBUTING.md", ["", "pydrm"]),
     ],

@@ -45,7 +45,7 @@ def started_lab(directory: Path, images: Mapping[str, Path]) -> Iterator[Lab]:
     path = os.pathsep.join(filter(None, [given, os.environ["PATH"]]))
     programs = {name: shutil.which(name, path=path) or "" for name in (*PROGRAMS, *TOOLS)}
     if missing := [name for name, found in programs.items() if not found]:
-        (pytest.fail if given else pytest.skip)(f"not installed: {', '.join(missing)}; see docs/tests.md")
+        (pytest.fail if given else pytest.skip)(f"not installed: {', '.join(missing)}; see docs/development/tests.md")
     with Namespace() as network, network.entered():
         network.run(f"ip address add {HOST}/32 dev lo; echo 1 > /proc/sys/net/ipv4/ip_forward")
         with contextlib.closing(Lab(directory, images, programs, network)) as lab:
