@@ -157,3 +157,36 @@ async def test_custom_kind_skips_only_the_stuck_message(cluster, remedy):
     await until(lambda: 4 in stored)
 
     assert stored == [1, 3, 4]
+
+
+@pytest.mark.parametrize("kind", ["redis_stream", "http_poll"])
+@with_cluster
+async def test_starting_node_catches_up_before_it_checks_a_value(cluster, kind):
+    """A web app serves requests before its node knows the resource, or that resource's kind."""
+    managers = []
+
+    def register(drm):
+        managers.append(drm)
+        drm.on_message("store")(lambda message: None)
+
+    server = ThirdParty(kind, None)
+    fields = await server.start()
+    fields |= {"interval": 3600, "on_change": "store"} if kind == "http_poll" else {"on_message": "store"}
+    cluster.cleanups.callback(server.close)
+    a, b = await cluster.start_pair(register)
+    await a.stop()
+    await b.add(Resource("r", kind=kind, **fields))
+    await asyncio.sleep(10)
+    await b.pause("r")
+
+    starting = asyncio.create_task(cluster.start_a())
+    while len(managers) < 3 or managers[-1]._node is None:
+        await asyncio.sleep(0)
+    assert managers[-1].resource("r") is None
+    if kind == "http_poll":
+        with pytest.raises(InvalidResource):
+            await managers[-1].set_checkpoint("r", {"params": {"after": 41}})
+    else:
+        await managers[-1].set_checkpoint("r", {"c": "900-0"})
+        assert b.get_checkpoint("r")["marks"]["c"][0] == "900-0"
+    await starting
