@@ -6,7 +6,7 @@ import asyncio
 from unittest import mock
 
 import pytest
-from psycopg.errors import CheckViolation
+from psycopg.errors import CheckViolation, DataError
 
 from pydrm import Permanent, ResourceManager
 from tests.docs.pages import blocks
@@ -38,14 +38,18 @@ def test_failed_commit_notes_no_checkpoint(page, pydrm_message):
     assert message.hold.checkpoints == []
 
 
-@pytest.mark.parametrize(("error", "raised"), [(CheckViolation, Permanent), (OSError, OSError)])
-def test_only_a_rejected_order_is_a_permanent_error(page, pydrm_message, error, raised):
+@pytest.mark.parametrize(
+    ("error", "size", "raised", "set_aside"),
+    [(DataError, 1, Permanent, 1), (DataError, 2, Permanent, 0), (CheckViolation, 1, CheckViolation, 0)],
+)
+def test_only_a_single_invalid_order_is_set_aside(page, pydrm_message, error, size, raised, set_aside):
     page["database"].insert_many.side_effect = error
+    page["set_aside"] = mock.AsyncMock()
 
     with pytest.raises(raised):
-        asyncio.run(page["save_orders"]([pydrm_message({"id": 1}), pydrm_message({})]))
+        asyncio.run(page["save_orders"]([pydrm_message({"id": id}) for id in range(size)]))
 
-    page["database"].insert_many.assert_called_once_with([{"id": 1}], token=mock.ANY)
+    assert page["set_aside"].await_count == set_aside
 
 
 def test_plain_function_takes_blocking_messages(page, pydrm_message):
