@@ -111,6 +111,6 @@ class Nginx:
         (self._directory / "www" / path).unlink()
 
     def requests(self) -> list[dict[str, Any]]:
-        """Return the requests in order. A request is listed once it is answered."""
+        """Return the requests in order. nginx logs each one after its response, so wait for the last one."""
         lines = (self._directory / "access.log").read_text().splitlines()
         return [json.loads(line) for line in lines]

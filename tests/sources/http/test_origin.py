@@ -129,7 +129,7 @@ def test_resource_removed_by_the_app_returns_even_if_the_list_is_unchanged() -> 
             nginx.put({"data": [entry("r1"), entry("r2")]}, age_s=60)
             async with manager() as drm:
                 await drm.add(source(nginx))
-                await until(lambda: ids(drm) == ["r1", "r2"] and nginx.requests()[-1]["status"] == 304)
+                await until(lambda: ids(drm) == ["r1", "r2"] and 304 in [one["status"] for one in nginx.requests()])
 
                 await drm.remove("r1")
                 assert ids(drm) == ["r2"]
@@ -232,7 +232,7 @@ def test_missing_entries_are_kept_when_configured() -> None:
 
                 nginx.put({"data": [entry("r3")]})
 
-                await until(lambda: ids(drm) == ["r1", "r2", "r3"])
+                await until(lambda: ids(drm) == ["r1", "r2", "r3"] and nginx.requests())
                 nginx.put({"data": []}, age_s=60)
                 await until(lambda: nginx.requests()[-1]["status"] == 304)
                 assert (state(drm), ids(drm)) == ("open", ["r1", "r2", "r3"])
@@ -385,7 +385,7 @@ def test_headers_are_sent_and_secrets_are_read_on_the_holder(
                     headers={"X-Key": "{env:FEED_KEY}"},
                 )
                 await drm.add(feed)
-                await until(lambda: ids(drm) == ["r1"])
+                await until(lambda: ids(drm) == ["r1"] and nginx.requests())
                 asked = nginx.requests()[0]
                 assert (asked["uri"], asked["key"]) == ("/list.json?key=s3cret-in-file", "s3cret-in-env")
                 nginx.remove()
@@ -500,7 +500,7 @@ def test_pagination_follows_a_cursor_in_the_response() -> None:
             async with manager() as drm:
                 await drm.add(source(nginx, "list?size=1", next="paging.next", cursor="after"))
 
-                await until(lambda: ids(drm) == ["r1", "r2"])
+                await until(lambda: ids(drm) == ["r1", "r2"] and len(nginx.requests()) >= 2)
                 assert [request["uri"] for request in nginx.requests()][:2] == [
                     "/list?size=1",
                     "/list?size=1&after=x+y",
