@@ -7,6 +7,7 @@ maps keyed by field name, so a field with a default can be added without a new c
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Mapping
 from typing import Any, TypeVar
 
@@ -235,6 +236,9 @@ def resource_of(definition: Definition) -> Resource:
 # --- checkpoints ------------------------------------------------------------------------------------------------------
 
 
+_SCALARS = frozenset({str, int, float, bytes})
+
+
 def encode_checkpoint(value: object) -> bytes:
     """
     Encode a checkpoint of JSON values and bytes.
@@ -246,10 +250,13 @@ def encode_checkpoint(value: object) -> bytes:
 
 
 def checked_checkpoint(resource: str, value: object) -> bytes:
-    """Encode a checkpoint of *resource*. Raises InvalidResource if *value* cannot be encoded or is too long."""
+    """Encode a checkpoint of *resource*. Raises InvalidResource if *value* cannot be restored or is too long."""
     try:
         encoded = encode_checkpoint(value)
-    except (TypeError, UnicodeEncodeError, OverflowError, RecursionError) as error:
+        # Some values can only be encoded, such as a mapping whose keys are dataclasses.
+        if type(value) not in _SCALARS and len(encoded) <= CHECKPOINT_BYTES_MAX:
+            decode_checkpoint(encoded)
+    except (TypeError, ValueError, OverflowError, BufferError, *UNREADABLE) as error:
         raise InvalidResource(f"must be JSON values or bytes: {error}", resource=resource, field="checkpoint") from None
     if len(encoded) > CHECKPOINT_BYTES_MAX:
         message = f"is {len(encoded)} bytes, more than {CHECKPOINT_BYTES_MAX}; save a position, not the data"
@@ -260,6 +267,25 @@ def checked_checkpoint(resource: str, value: object) -> bytes:
 def decode_checkpoint(data: bytes) -> Any:
     """Decode a checkpoint. As with JSON, a tuple comes back as a list."""
     return msgspec.msgpack.decode(data)
+
+
+def checkpoint_as_json(value: Any) -> Any:
+    """
+    Convert a decoded checkpoint to values that JSON can represent, for templates and the admin API.
+
+    A datetime becomes ISO 8601, bytes become base64, and a msgpack extension becomes its code and data. A key that is
+    neither a string nor a number, such as a tuple, becomes its JSON text.
+    """
+    if isinstance(value, dict):
+        return dict(zip(map(_key_as_json, value), map(checkpoint_as_json, value.values()), strict=True))
+    if isinstance(value, (list, tuple)):
+        return list(map(checkpoint_as_json, value))
+    return msgspec.to_builtins([value.code, value.data] if isinstance(value, msgspec.msgpack.Ext) else value)
+
+
+def _key_as_json(key: object) -> object:
+    value = checkpoint_as_json(key)
+    return value if type(value) in _SCALARS else json.dumps(value, ensure_ascii=False, separators=(",", ":"))
 
 
 # --- small files -----------------------------------------------------------------------------------------------------
