@@ -155,10 +155,10 @@ class Machines(Stage):
         except DrmError as error:
             node.failure = error
             self._record(f"{node.name} fails: {error}")
-        except Exception as error:
+        except Exception as error:  # noqa: BLE001 (reported as a violation)
             # Otherwise the next kill would hide the bug. Other versions of pydrm have their own `DrmError`.
             if isinstance(manager, ResourceManager) and not asyncio.get_running_loop().is_closed():
                 self.scheduler.errors.append(f"{node.name} crashed: {error!r}")
-            raise
+            return
         self._record(f"{node.name} exits")
         node.host.kill()

@@ -6,6 +6,10 @@ more if it reads a clock; see `SimHost.local_time`.
 
 A loop is blocked while its node is paused or its app is busy. Its events then run late, when the loop resumes, as they
 would in a stopped process.
+
+asyncio reports a task's unhandled exception only when the task is garbage-collected, which a seed doesn't determine.
+A loop therefore records it as an error as soon as it is idle, when a waiter would have retrieved it. This applies only
+to pydrm's own tasks and exceptions: a test may make its handler fail, or inspect a task of its own much later.
 """
 
 from __future__ import annotations
@@ -13,18 +17,24 @@ from __future__ import annotations
 import asyncio
 import heapq
 import logging
+import sys
 from asyncio import events
 from collections.abc import Callable
 from contextvars import Context
 from functools import partial
 from itertools import count
+from traceback import walk_tb
+from types import FrameType
 from typing import Any
+
+from pydrm.errors import HandlerError
 
 __all__ = ["Scheduler", "SimLoop"]
 
 # Each event advances time slightly, so that code that waits for the clock to move does not loop forever.
 _EVENT_S = 1e-6
 _UNWINDS_MAX = 50
+_NOT_APP_PACKAGES = sys.stdlib_module_names | {"pydrm", "pysyncobj"}
 
 
 class Scheduler:
@@ -96,6 +106,8 @@ class SimLoop(asyncio.AbstractEventLoop):
         self._waiting: list[asyncio.Handle] = []
         self._tasks: list[asyncio.Task[Any]] = []
         self._tasks_left = 100
+        self._last_ready: asyncio.Handle | None = None
+        self._ended: list[asyncio.Future[Any]] = []
         scheduler.call_on_close(self._detach)
 
     # --- the scheduler's side ----------------------------------------------------------------------------------------
@@ -111,6 +123,10 @@ class SimLoop(asyncio.AbstractEventLoop):
             handle._run()
         finally:
             events._set_running_loop(None)
+        if handle is self._last_ready:
+            self._last_ready = None
+        if self._ended and self._last_ready is None:
+            self._report_failed()
         if self._after_event is not None:
             self._after_event()
 
@@ -125,6 +141,8 @@ class SimLoop(asyncio.AbstractEventLoop):
         """Stop the loop when its process dies. No more events run, not even the `finally` blocks of its tasks."""
         self._gone = True
         self._waiting.clear()
+        self._ended.clear()  # their waiters had no chance to run
+        self._last_ready = None
 
     def close_coroutines(self) -> None:
         """
@@ -168,6 +186,23 @@ class SimLoop(asyncio.AbstractEventLoop):
         if not self._gone:
             self._scheduler.call_at(when, partial(self.run, handle))
 
+    def _watch(self, future: asyncio.Future[Any]) -> None:
+        """Have `_report_failed` check *future*, if pydrm has called the method that creates it."""
+        caller = sys._getframe(2)
+        while caller.f_back is not None and _package(caller) == "asyncio":
+            caller = caller.f_back
+        if _package(caller) == "pydrm":
+            future.add_done_callback(_watched)
+
+    def _report_failed(self) -> None:
+        ended, self._ended = self._ended, []
+        for future in ended:
+            # asyncio has no public way to tell whether an exception was retrieved.
+            if not future._log_traceback or (error := future.exception()) is None or _is_from_app(error):
+                continue
+            what = getattr(future.get_coro(), "__qualname__", "") if isinstance(future, asyncio.Task) else "a thread"
+            self._scheduler.errors.append(f"{self.name}: unhandled exception in {what}: {error!r}")
+
     # --- asyncio's side ----------------------------------------------------------------------------------------------
 
     def time(self) -> float:
@@ -177,7 +212,11 @@ class SimLoop(asyncio.AbstractEventLoop):
         self, callback: Any, *args: Any, context: Context | None = None
     ) -> asyncio.Handle:
         handle = asyncio.Handle(callback, args, self, context)
-        self._schedule(self._scheduler.now, handle)
+        if callback is not _watched:
+            self._last_ready = handle
+            self._schedule(self._scheduler.now, handle)
+        elif not self._gone:
+            self._ended.append(args[0])
         return handle
 
     def call_soon_threadsafe(  # type: ignore[override]
@@ -209,6 +248,7 @@ class SimLoop(asyncio.AbstractEventLoop):
         task = _NumberedTask(next(self._scheduler.task_numbers), coro, loop=self, name=name, context=context)
         if self._gone:
             coro.close()  # it will never start
+        self._watch(task)
         self._tasks.append(task)
         if len(self._tasks) > 2 * self._tasks_left:
             self._tasks = [kept for kept in self._tasks if not kept.done()]
@@ -220,6 +260,7 @@ class SimLoop(asyncio.AbstractEventLoop):
     ) -> Any:
         """Run *func* after the disk latency, as if in a thread of the process."""
         future = self.create_future()
+        self._watch(future)
 
         def work() -> None:
             try:
@@ -260,6 +301,7 @@ class SimLoop(asyncio.AbstractEventLoop):
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         message = str(context.get("message", ""))
+        # The garbage collector makes these two calls, at an unpredictable time; see `_report_failed`.
         if self._gone or "never retrieved" in message or "destroyed" in message:
             return
         error = context.get("exception")
@@ -294,6 +336,20 @@ class _NumberedTask(asyncio.Task[Any]):
 
     def __hash__(self) -> int:
         return self._number
+
+
+def _watched(future: asyncio.Future[Any]) -> None:
+    """A done callback that `SimLoop.call_soon` handles at once. As an event it would take time, and change each run."""
+
+
+def _is_from_app(error: BaseException) -> bool:
+    """Return whether *error* is a handler's failure, or has passed through the code of an app or another version."""
+    packages = {_package(frame) for frame, _ in walk_tb(error.__traceback__)}
+    return isinstance(error, HandlerError) or not packages <= _NOT_APP_PACKAGES
+
+
+def _package(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__")).partition(".")[0]
 
 
 def _finish(future: asyncio.Future[Any], result: Any, error: BaseException | None) -> None:
