@@ -109,7 +109,6 @@ class _Incoming(msgspec.Struct):
     offer: SnapshotOffer
     file: NewFile
     received: int = 0
-    writing: bool = False
 
 
 class SnapshotReceiver:
@@ -129,10 +128,16 @@ class SnapshotReceiver:
         self._send = send
         self._complete = complete
         self._incoming: _Incoming | None = None
+        self._is_writing = False
+        self._postponed: tuple[str, SnapshotOffer] | None = None
 
     def offered(self, leader: str, offer: SnapshotOffer) -> None:
         """Start fetching this snapshot, and abandon any other."""
         self.abandon()
+        if self._is_writing:
+            # A repeated offer has the same temporary file, which the write would corrupt, rename or delete.
+            self._postponed = (leader, offer)
+            return
         try:
             file = self._snapshots.create(offer.index, offer.index_term)
         except OSError as error:
@@ -150,11 +155,11 @@ class SnapshotReceiver:
 
     def arrived(self, leader: str, piece: SnapshotPiece) -> None:
         incoming = self._incoming
-        if incoming is None or incoming.writing or incoming.leader != leader:
+        if incoming is None or self._is_writing or incoming.leader != leader:
             return
         if (piece.index, piece.offset) != (incoming.offer.index, incoming.received):
             return
-        incoming.writing = True
+        self._is_writing = True
         last = incoming.received + len(piece.data) >= incoming.offer.size
         written = asyncio.get_running_loop().run_in_executor(self._disk, _write, incoming.file, piece.data, last)
         written.add_done_callback(lambda done: self._written(incoming, len(piece.data), done))
@@ -162,15 +167,18 @@ class SnapshotReceiver:
     def abandon(self) -> None:
         """Cancel the current transfer."""
         incoming, self._incoming = self._incoming, None
-        if incoming is not None and not incoming.writing:
+        self._postponed = None
+        if incoming is not None and not self._is_writing:
             incoming.file.discard()
 
     def _written(self, incoming: _Incoming, size: int, done: asyncio.Future[None]) -> None:
-        incoming.writing = False
+        self._is_writing = False
         incoming.received += size
         if self._incoming is not incoming:
             done.exception()
             incoming.file.discard()
+            if self._postponed is not None:
+                self.offered(*self._postponed)
             return
         offer = incoming.offer
         try:

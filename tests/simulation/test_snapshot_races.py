@@ -1,0 +1,108 @@
+"""A follower's log or its own snapshot races with a snapshot from the leader."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from pydrm import Resource
+from pydrm.engine.disk.restore import SnapshotReader
+from pydrm.engine.snapshots import snapshotter
+from pydrm.testing.simulation import SimulatedCluster
+from tests.simulation.build import CLUSTERS, leader
+
+
+class Lagging:
+    """A cluster with a follower, `node`, that is made to need the leader's snapshot."""
+
+    def __init__(self) -> None:
+        self.cluster = SimulatedCluster(1, lease_ttl=30)
+        CLUSTERS.append(self.cluster)
+        self.cluster.run(2.0)
+        self.leader = leader(self.cluster)
+        self.name, self.third = (name for name in "abc" if name != self.leader)
+        self.node = self.cluster.nodes[self.name]
+        self.storage = self.node._replica._storage
+        self.version = 0
+
+    def write(self, times: int = 1) -> None:
+        for _ in range(times):
+            self.version += 1
+            self.cluster.add(Resource("x", kind="held", version=self.version, pad="p" * 3000), via=self.leader)
+            self.cluster.run(0.1)
+
+    def miss_a_compaction(self) -> None:
+        self.cluster.partition([self.leader, self.third])
+        self.cluster.reset(self.leader, self.name)
+        self.write(12)
+        self.cluster.heal()
+        self.cluster.run(2.0)
+
+    def check(self) -> None:
+        """Check that the follower has the last write, and that no invariant was violated."""
+        assert self.node.manager.get("x")["version"] == self.version
+        assert self.cluster.verify() == []
+
+
+@pytest.mark.parametrize("crashes", [False, True], ids=["finishes", "crashes"])
+def test_own_snapshot_is_overtaken_by_the_leaders(crashes: bool):
+    """The older snapshot must not compact the newer log, nor be preferred after a restart."""
+    it, resume = Lagging(), asyncio.Event()
+    loop, run_in_executor = it.node.host.aside, it.node.host.aside.run_in_executor
+
+    async def create_late(*arguments):
+        await resume.wait()
+        return await run_in_executor(*arguments)
+
+    loop.run_in_executor = lambda *call: (
+        create_late(*call) if call[1] == it.storage.snapshotter._create else run_in_executor(*call)
+    )
+    while it.storage.snapshotter._task is None:
+        it.write()
+    it.miss_a_compaction()
+    [installed] = it.storage.directory.snapshots.kept
+
+    if crashes:
+        it.storage.snapshotter._written = lambda index, term: it.node.host.kill()
+    loop.call_soon(resume.set)
+    it.cluster.run(0.5)
+    if not crashes:
+        it.check()
+        assert it.storage.directory.journal.base[0] == installed.index
+        it.cluster.kill(it.name)
+    it.cluster.start(it.name)
+    it.cluster.run(1.0)
+    own, newest = it.node._replica._storage.directory.snapshots.kept
+    reader = SnapshotReader(it.node.host.disk, own)
+    list(reader.steps())
+
+    assert newest == installed
+    assert "x" in reader.state.records
+    it.check()
+
+
+def test_snapshot_is_not_installed_if_the_log_has_passed_it_meanwhile(monkeypatch: pytest.MonkeyPatch):
+    """A new leader has a longer tail. Installing would discard entries that the follower has acknowledged."""
+    it, resume, restored = Lagging(), asyncio.Event(), snapshotter.restored
+
+    async def restore_late(*arguments):
+        await resume.wait()
+        return await restored(*arguments)
+
+    monkeypatch.setattr(snapshotter, "restored", restore_late)
+    it.cluster.nodes[it.third]._replica._storage.snapshotter._tail_bytes = 10**9
+    it.miss_a_compaction()
+    [received] = it.storage.directory.snapshots.kept
+    it.cluster.kill(it.leader)
+    it.cluster.run(2.0)
+    raft, log_end = it.node._replica.raft, it.node.log_end
+    assert raft.applied > received.index
+
+    it.node.host.aside.call_soon(resume.set)
+    it.cluster.run(0.5)
+
+    assert it.storage.snapshotter._installing is None
+    assert it.node._replica.raft is raft
+    assert it.node.log_end >= log_end
+    it.check()
