@@ -38,7 +38,7 @@ class CommonFields(TypedDict, total=False):
     Attributes:
         weight: The relative load of the resource, used for balancing. Default: 1.
         overlap: Whether a planned move opens the resource on the new holder before closing it on the old one, so that
-            it is briefly held twice. Default: False.
+            it is briefly held twice. Deduplicate by id then, and don't reject lower fencing tokens. Default: False.
         budget: The group whose limits apply to it. Default: the host of its URL, for kinds that have one.
         priority: Among resources waiting for a budget on one node, the highest number goes first.
             Default: 0.

@@ -1,10 +1,15 @@
-"""How long resources have been unheld."""
+"""How long resources have been unheld, and which moves were aborted."""
 
 from __future__ import annotations
 
-from pydrm.agent.move_log import MoveLog, MoveTracker
+from types import SimpleNamespace
+
+from pydrm import Resource
+from pydrm.agent.move_log import AbortedMoves, MoveLog, MoveTracker
+from pydrm.core.codec import definition_of
 from pydrm.core.state.changes import Cause
 from pydrm.core.state.records.assignments import Assignment, Holder, Phase
+from pydrm.core.state.records.definitions import Record
 
 
 def test_longest_waiting_resource_determines_the_duration():
@@ -31,3 +36,19 @@ def test_snapshot_does_not_reset_the_wait_time():
     moves.restored([("r2", 0), ("r1", 0)], 110.0)
 
     assert moves.unheld_s(120.0) == 20
+
+
+def test_move_that_is_aborted_within_a_snapshot_is_logged(caplog):
+    """Both its start and its end may reach a node only through snapshots."""
+    move_log = MoveLog("a")
+    aborted = AbortedMoves("a", move_log)
+    holder, target = Holder("a", 1, token=7, revision=1), Holder("b", 1, token=8, revision=1)
+    record = Record(definition_of(Resource("r", kind="job", overlap=True)), revision=1)
+    state = SimpleNamespace(records={"r": record}, assignments={})
+
+    for phase, next_holder in (Phase.OPENING, target), (Phase.HELD, None), (Phase.HELD, None):
+        state.assignments["r", 0] = Assignment("r", 0, phase, holder=holder, target=next_holder)
+        aborted.restored(state, {("r", 0)}, incarnation=1)
+        move_log.tell(0, at_once=True)
+
+    assert [(record.event_name, record.token) for record in caplog.records] == [("resource.move_aborted", 7)]

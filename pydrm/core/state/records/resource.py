@@ -46,7 +46,7 @@ class Resource:
         kind: The name of the handler, such as "websocket".
         weight: The relative load, used for placement; an integer from 1 to 1,000,000.
         overlap: Whether a planned move opens the resource on the new holder before closing it on the old one, so that
-            it is briefly held twice. Off by default.
+            it is briefly held twice. Deduplicate by id then, and don't reject lower fencing tokens. Off by default.
         fields: Additional read-only fields with JSON values. They are stored and passed to the handler.
 
     Raises:
