@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 import json
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from pydrm.cli.exits import Exit, Failed
+from pydrm.errors import DrmError
+from pydrm.text.not_found import not_found
 from pydrm.text.plural import counted
 
 
@@ -26,14 +29,23 @@ def print_count(arguments: argparse.Namespace, verb: str, count: int) -> None:
     print_result(arguments, {verb: count}, f"{verb} {counted(count, 'resource')}")
 
 
-def print_done(arguments: argparse.Namespace, verb: str, done: Sequence[str]) -> None:
+def print_done(
+    arguments: argparse.Namespace, verb: str, done: Sequence[str], get: Callable[[str], object] = lambda id: None
+) -> None:
     """
     Print how many resources were *verb*, such as "removed".
+
+    Args:
+        get: Returns a resource's definition or None, to explain why it wasn't found.
 
     Raises:
         Failed: Some of the ids in *arguments* do not exist. The command took effect for the others.
     """
     if missing := sorted(set(arguments.ids).difference(done)):
-        those = f"there is no resource {missing[0]!r}" + (f" and {len(missing) - 1} more" if missing[1:] else "")
+        exists = False
+        # A failure of this query must not hide the command's result.
+        with contextlib.suppress(DrmError):
+            exists = get(missing[0]) is not None
+        those = not_found(missing, first_exists=exists)
         raise Failed(f"{those}; {counted(len(done), 'was', 'were')} {verb}", exit=Exit.CONFLICT)
     print_count(arguments, verb, len(done))
