@@ -149,3 +149,23 @@ def test_the_help_lists_each_command_under_a_heading() -> None:
 
     assert [name for names in groups.values() for name in names] == list(COMMANDS)
     assert groups["Manage resources:"][0] == "add"
+
+
+@pytest.mark.parametrize(
+    ("line", "error"),
+    [
+        ("--admin http://127.0.0.1:1 status", "options follow the command: `pydrm status --admin ...`"),
+        ("--admin=http://127.0.0.1:1 status", "options follow the command: `pydrm status --admin ...`"),
+        ("--json why feed", "options follow the command: `pydrm why --json ...`"),
+        ("-n 5 history", "options follow the command: `pydrm history -n ...`"),
+        ("-f history", "options follow the command: `pydrm history -f ...`"),
+        ("--admin http://127.0.0.1:1 statsu", "options follow the command: `pydrm COMMAND --admin ...`"),
+        ("statsu --json", "unknown command `pydrm statsu`; did you mean `pydrm status`?"),
+        ("--json", "the following arguments are required: COMMAND"),
+    ],
+)
+def test_option_before_the_command_is_explained(line: str, error: str, capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit, match=r"^2$"):
+        make_parser(line.split()).parse_args(line.split())
+
+    assert capsys.readouterr().err.splitlines()[-1] == f"pydrm: error: {error}"
