@@ -17,7 +17,7 @@ from pydrm import ClusterRefused, Hold, Message, Permanent, Resource, ResourceMa
 from pydrm.agent.handles import early_attempts
 from pydrm.agent.relay import reconnect
 from pydrm.handlers.webhook import dispatcher
-from pydrm.handlers.websocket import retry_policy
+from pydrm.handlers.websocket import failures
 from pydrm.system.backoff import Backoff
 from tests.handlers.http_server import site
 from tests.servers import redis_server
@@ -276,7 +276,7 @@ def test_idle_time_does_not_count_towards_disable_after() -> None:
 
 
 def test_history_has_the_close_code_of_a_replaced_connection(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(retry_policy, "UNAUTHORIZED_AFTER_S", 0)
+    monkeypatch.setattr(failures, "UNAUTHORIZED_AFTER_S", 0)
     monkeypatch.setattr("pydrm.agent.handles.progress.STABLE_S", 0)
 
     async def scenario() -> None:

@@ -13,7 +13,7 @@ from standardwebhooks import Webhook as Verifier
 from pydrm import Connect, HttpPoll, OutgoingRequest, Permanent, ResourceManager, Temporary, Webhook, Websocket
 from pydrm.errors import InvalidResource
 from pydrm.handlers.webhook import dispatcher
-from pydrm.handlers.websocket import retry_policy
+from pydrm.handlers.websocket import failures
 from tests.handlers.http_server import Site, site
 from tests.waiting import until
 
@@ -87,7 +87,7 @@ def row(drm: ResourceManager) -> str:
 def test_an_expired_token_is_refreshed_and_is_no_failure(
     kind: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ):
-    monkeypatch.setattr(retry_policy, "EXPIRED_AFTER_S", 0)
+    monkeypatch.setattr(failures, "EXPIRED_AFTER_S", 0)
 
     async def scenario(drm: ResourceManager, provider: Provider) -> None:
         await drm.add(resource(kind, provider.server.url))

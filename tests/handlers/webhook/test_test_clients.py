@@ -13,7 +13,7 @@ from aiohttp.test_utils import TestServer
 from pydrm import Client, ClusterRefused
 from pydrm.admin import AdminServer
 from pydrm.admin.guards import answer_errors
-from pydrm.agent.relay import webhook_tests
+from pydrm.agent.relay import trial_requests
 from pydrm.cli.exits import Exit
 from pydrm.cli.main import main
 from tests.handlers.webhook import test_catch_up
@@ -43,7 +43,7 @@ async def test_holder_sends_the_test_of_another_node_also_after_a_move(cluster):
 
 
 def test_client_returns_the_attempt(monkeypatch):
-    monkeypatch.setattr(webhook_tests, "SPACING_S", 3600)
+    monkeypatch.setattr(trial_requests, "SPACING_S", 3600)
 
     async def scenario(drm, receiver):
         receiver.answer = lambda received: web.Response(status=404, text="später")

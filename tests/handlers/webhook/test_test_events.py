@@ -257,7 +257,7 @@ def test_calls_that_cannot_work_are_rejected(monkeypatch):
             await drm.webhooks.test("hook", "a..b", PING)
         with monkeypatch.context() as older:
             older.setattr(
-                "pydrm.agent.relay.webhook_tests.Since", type("Since", (), {"TEST_EVENTS": Since.TEST_EVENTS + 99})
+                "pydrm.agent.relay.trial_requests.Since", type("Since", (), {"TEST_EVENTS": Since.TEST_EVENTS + 99})
             )
             assert (await rejection(drm))[0] == "unsupported"
         await drm.pause("hook")
