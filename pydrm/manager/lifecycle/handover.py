@@ -69,7 +69,7 @@ class Handover:
         else:
             left = [resource for resource, _ in self._engine.state.held_by(*me)]
             if left:
-                why = "no other node could take them"
+                why = f"no other node could take {'it' if len(left) == 1 else 'them'}"
                 if self._clock.now() >= self._deadline:
                     why = _too_slow(self._clock.now() - began, at_first - len(left), len(left))
                 logger.warning(
