@@ -1,0 +1,66 @@
+"""
+Where a poller's run begins: the position that the previous run has saved, possibly on another node.
+
+A checkpoint belongs to the resource's id, so it may be from an earlier definition:
+
+    what has changed                                   the cursor    log event
+    the text of url, method, body or next_request      is discarded  poll.restarted
+    a field that url or body inserts                   is kept       stream.position_kept
+    anything else, such as a secret or the node        is kept       none
+
+A changed value never discards the cursor, because a rotated key looks like another account. An operator can clear a
+cursor that was kept by mistake, but can't restore one that was discarded.
+"""
+
+from __future__ import annotations
+
+from shlex import quote
+
+from msgspec.structs import replace
+
+from pydrm.agent.handles.hold import Hold, log_fields
+from pydrm.handlers.http_poll.plan import PollPlan
+from pydrm.handlers.http_poll.position import PollPosition
+from pydrm.handlers.http_poll.schedule import SLEW, due_after_s, phase_after_s
+from pydrm.system.log import event, get_logger
+
+logger = get_logger("pydrm.handlers.http_poll.poller")
+
+
+def saved_position(plan: PollPlan, hold: Hold, now_s: float, *, claims: bool) -> PollPosition:
+    """
+    Return the saved position with its next due time, or else a new one. Warn if the definition affects its cursor.
+
+    The caller must use `PollPosition.adapted` before it sends a request.
+
+    Args:
+        claims: Whether each poll is claimed. If not, a saved due time may be long past.
+    """
+    saved = PollPosition.read(hold._saved_checkpoint())
+    # A position that `on_assigned` has passed to `Hold.resume_from` replaces the cursor anyway.
+    if saved is not None and saved.has_cursor and hold._position is None:
+        _warn_about_changes(saved, plan, hold)
+    if saved is None or saved.definition != plan.digest:
+        saved = PollPosition(plan.digest, now_s, 0.0)
+    elif saved.shared:
+        due_s = due_after_s(plan.id, saved.interval_s, saved.due_s, hold.last_watermark)
+        wait_s = saved.wait_s if due_s == saved.due_s else saved.interval_s * (1 + SLEW)
+        saved = replace(saved.alone(), due_s=due_s, wait_s=wait_s)
+    elif not claims and saved.due_s < now_s:
+        saved = replace(saved, due_s=phase_after_s(plan.id, plan.interval_s, now_s), wait_s=plan.interval_s)
+    return saved.paginated() if plan.next_request else saved
+
+
+def _warn_about_changes(saved: PollPosition, plan: PollPlan, hold: Hold) -> None:
+    if saved.definition != plan.digest:
+        logger.warning(
+            "discarding the cursor and starting over, because url, method, body or next_request was edited",
+            extra=event("poll.restarted", log_fields(hold)),
+        )
+    elif saved.has_other_values(plan.filled):
+        logger.warning(
+            "a value in url or body has changed; keeping the cursor. If this is now another account or feed, its "
+            "earlier items are skipped; to start over: pydrm checkpoint %s --clear",
+            quote(plan.id),
+            extra=event("stream.position_kept", log_fields(hold)),
+        )

@@ -1,0 +1,244 @@
+"""What a move or a change of the definition does to a poll's cursor. Judged by the requests that servers get."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+
+import pytest
+from aiohttp import web
+
+from pydrm import HttpPoll
+from pydrm.agent.handles.hold import Hold
+from tests.real_kinds.cluster import with_cluster
+
+pytestmark = pytest.mark.slow
+
+cursors = pytest.mark.parametrize("cursor", ["params", "link"])
+
+
+class Feed:
+    """
+    A feed of three items at every path. The poll's `next_request` is "params" or "link".
+
+    Attributes:
+        asked: The host, the path with its query, and the header Key of each request in the last seconds.
+        status: That of the responses.
+    """
+
+    def __init__(self):
+        self.asked, self.items, self.status = [], [], 200
+
+    async def respond(self, request):
+        self.asked.append((request.host, request.rel_url.path_qs, request.headers.get("Key")))
+        since = int(request.query.get("since", 0))
+        data = {"items": [1, 2, 3][since:], "link": f"http://{request.host}{request.path}?since="}
+        return web.json_response(data, status=self.status)
+
+    def register(self, drm):
+        @drm.on_message("params")
+        async def params(response):
+            self.items += response.data["items"]
+            return {"params": {"since": 3}, "later": True}
+
+        @drm.on_message("link")
+        async def link(response):
+            self.items += response.data["items"]
+            return {"url": f"{response.data['link']}3", "later": True}
+
+        @drm.on_message("ignore")
+        async def ignore(response):
+            pass
+
+        @drm.on_request("key")
+        async def key(request):
+            request.headers["Key"] = request.resource["key"]
+
+    async def poll(self, drm, url, cursor="params", *, fields=None, **values):
+        fields = {"url": url, "interval": 1, "decode": "json", "next_request": cursor, **(fields or {})}
+        await drm.add(HttpPoll("feed", on_change="ignore", values=values, **fields))
+        await self.watch(fields["interval"])
+
+    async def watch(self, interval=1):
+        await asyncio.sleep(2 * interval)
+        self.asked.clear()
+        await asyncio.sleep(3 * interval)
+
+
+async def as_saved_by_0_9_1(drm, **changes):
+    """Pause the poll, and replace its position with one that has no `filled`."""
+    await drm.pause("feed")
+    await asyncio.sleep(2)
+    position = {name: value for name, value in drm.get_checkpoint("feed").items() if name != "filled"}
+    await drm.set_checkpoint("feed", position | changes)
+
+
+def link_to(host, since):
+    return json.dumps([f"http://{host}/delta?since={since}", {}])
+
+
+@cursors
+@pytest.mark.parametrize(("changed", "interval"), [("host", 1), ("key", 1), ("key", 5)])
+@with_cluster
+async def test_changed_value_keeps_the_cursor_with_one_warning(cluster, cursor, changed, interval):
+    feed, url, fields = Feed(), "http://{host}/bot{key}/updates", {"interval": interval}
+    drm = await cluster.start_node(feed.register)
+    values = {"host": await cluster.serve_http(feed.respond), "key": "old"}
+    await feed.poll(drm, url, cursor, fields=fields, **values)
+    await feed.poll(drm, url, cursor, fields=fields, unused=1, **values)
+    assert not cluster.records
+
+    values[changed] = "new" if changed == "key" else await cluster.serve_http(feed.respond)
+    await feed.poll(drm, url, cursor, fields=fields, **values)
+    await feed.poll(drm, url, cursor, fields=fields, unused=2, **values)
+
+    assert set(feed.asked) == {(values["host"], f"/bot{values['key']}/updates?since=3", None)}
+    assert feed.items == [1, 2, 3]
+    [warning] = cluster.logged("stream.position_kept")
+    assert "pydrm checkpoint feed --clear" in warning
+
+
+@pytest.mark.parametrize("body", ["{account}", {"of": ["{field:account}"]}, {"of": "{number:account}"}])
+@with_cluster
+async def test_changed_value_in_the_body_is_logged_once_although_the_poll_fails(cluster, body):
+    feed, fields = Feed(), {"method": "POST", "body": body}
+    drm, url = await cluster.start_node(feed.register), f"http://{await cluster.serve_http(feed.respond)}/"
+    await feed.poll(drm, url, fields=fields, account=1)
+
+    feed.status = 500
+    await feed.poll(drm, url, fields=fields, account=2)
+
+    assert {path for _, path, _ in feed.asked} == {"/?since=3"}
+    assert len(cluster.logged("stream.position_kept")) == 1
+
+
+@pytest.mark.parametrize(
+    "edit", [{"url": "http://{host}/?wait=25"}, {"method": "POST"}, {"body": "new"}, {"next_request": "link"}], ids=str
+)
+@with_cluster
+async def test_edited_request_discards_the_cursor_with_one_warning(cluster, edit):
+    feed, fields = Feed(), {"url": "http://{host}/?wait=30", "method": "POST" if "body" in edit else "GET"}
+    drm, host = await cluster.start_node(feed.register), await cluster.serve_http(feed.respond)
+
+    for number, one in enumerate([fields, fields | edit, fields | edit]):
+        await feed.poll(drm, "", fields=one, host=host, unused=number)
+
+    assert feed.items == [1, 2, 3] * 2
+    assert [record.event_name for record in cluster.records] == ["poll.restarted"]
+
+
+@pytest.mark.parametrize("cursor", [None, "params"])
+@with_cluster
+async def test_changes_are_not_logged_without_a_saved_cursor_in_use(cluster, cursor):
+    async def load(hold):
+        if cursor:
+            hold.resume_from({"params": {"since": 3}})
+
+    feed = Feed()
+    drm = await cluster.start_node(lambda drm: (feed.register(drm), drm.on_assigned(load)))
+    host = await cluster.serve_http(feed.respond)
+
+    for path, account in [("{account}", "ann"), ("{account}", "bob"), ("cat", "bob")]:
+        await feed.poll(drm, f"http://{host}/{path}", cursor, account=account)
+
+    assert {path.partition("?")[0] for _, path, _ in feed.asked} == {"/cat"}
+    assert not cluster.records
+
+
+@with_cluster
+async def test_validators_of_another_value_are_not_sent(cluster):
+    """The first request after a change is unconditional anyway, so it fails here."""
+    asked, feed = [], Feed()
+
+    async def respond(request):
+        asked.append((request.path, request.headers.get("If-None-Match")))
+        return web.json_response({}, headers={"ETag": '"1"'}, status=500 if request.path == "/bob" else 200)
+
+    drm, host = await cluster.start_node(feed.register), await cluster.serve_http(respond)
+    for account in ("ann", "bob"):
+        await feed.poll(drm, f"http://{host}/{{account}}", None, account=account)
+
+    assert set(asked) == {("/ann", None), ("/ann", '"1"'), ("/bob", None)}
+    assert asked.count(("/bob", None)) > 1
+
+
+@cursors
+@pytest.mark.parametrize("start", ["http://{node}.example/{node}", "{env:FEED_URL}"])
+@with_cluster
+async def test_host_that_differs_between_nodes_works_after_each_move(cluster, cursor, start, monkeypatch):
+    """The server is a proxy too, so these host names need no DNS."""
+    feed, fields = Feed(), {"headers": {"Key": "{node}"}}
+    fields["proxy"] = f"http://{await cluster.serve_http(feed.respond)}"
+    monkeypatch.setenv("FEED_URL", "http://a.example/a")
+    _, drm = await cluster.start_pair(feed.register)
+    await feed.poll(drm, start + "/{account}", cursor, fields=fields, account="ann")
+    await drm.uncordon("b")
+
+    for node in "bab":
+        monkeypatch.setenv("FEED_URL", f"http://{node}.example/{node}")
+        await drm.move("feed", node)
+        await feed.watch()
+        assert set(feed.asked) == {(f"{node}.example", f"/{node}/ann?since=3", node)}
+
+    assert feed.items == [1, 2, 3]
+    assert not cluster.records
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [{"headers": {"Key": "{key}"}}, {"headers": {"Key": "{key}"}, "follow_redirects": True}, {"on_request": "key"}],
+    ids=["header", "redirects", "hook"],
+)
+@with_cluster
+async def test_former_host_gets_no_request_from_the_links_of_an_older_node(cluster, fields):
+    """The later page has expired, so the poll also returns to its start."""
+    asked, feed = [], Feed()
+
+    async def respond(request):
+        asked.append((request.host, request.path_qs, request.headers["Key"]))
+        return web.Response(status=410) if request.query.get("since") == "9" else await feed.respond(request)
+
+    drm = await cluster.start_node(feed.register)
+    old, new = await cluster.serve_http(respond), await cluster.serve_http(respond)
+    await feed.poll(drm, "http://{host}/", "link", fields=fields, host=old, key="old")
+    await as_saved_by_0_9_1(drm, target=link_to(old, 9), start=link_to(old, 2), page=1, pages="p" * 8, seen="")
+    asked.clear()
+
+    await feed.poll(drm, "http://{host}/", "link", fields=fields, host=new, key="new")
+    await drm.resume("feed")
+    await feed.watch()
+
+    assert list(dict.fromkeys(asked)) == [(new, f"/delta?since={since}", "new") for since in (9, 2, 3)]
+
+
+@with_cluster
+async def test_former_host_gets_no_credentials_through_a_redirect(cluster):
+    feed, fields = Feed(), {"headers": {"Key": "{key}"}, "follow_redirects": True}
+    drm, old = await cluster.start_node(feed.register), await cluster.serve_http(feed.respond)
+
+    async def redirect(request):
+        return web.Response(status=307, headers={"Location": f"http://{old}{request.path_qs}"})
+
+    await feed.poll(drm, "http://{host}/", "link", fields=fields, host=old, key="old")
+    await feed.poll(drm, "http://{host}/", "link", fields=fields, host=await cluster.serve_http(redirect), key="new")
+
+    assert set(feed.asked) == {(old, "/?since=3", None)}
+
+
+@pytest.mark.parametrize(("cursor", "saves"), [(None, 0), ("params", 1), ("link", 1)])
+@with_cluster
+async def test_upgrade_logs_nothing_and_only_saves_a_cursor_once(cluster, cursor, saves, monkeypatch):
+    feed, noted, note = Feed(), [], Hold.note_checkpoint
+    drm, host = await cluster.start_node(feed.register), await cluster.serve_http(feed.respond)
+    await feed.poll(drm, "http://{host}/delta", cursor, host=host)
+    await as_saved_by_0_9_1(drm, **({"target": link_to(host, 3)} if cursor == "link" else {}))
+    monkeypatch.setattr(
+        Hold, "note_checkpoint", lambda *given, **options: (noted.append(given[1]), note(*given, **options))
+    )
+
+    await drm.resume("feed")
+    await feed.watch()
+
+    assert feed.asked
+    assert len(noted) == saves
+    assert not cluster.records
