@@ -8,11 +8,12 @@ import logging
 import sys
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from pydrm import HttpPoll, ResourceManager
-from pydrm.system.log import begin_queueing, end_queueing, event, get_logger, log_fatal
+from pydrm.system.log import begin_queueing, end_queueing, event, get_logger, log_fatal, never_wait
 from tests.handlers.http_server import says, site
 from tests.waiting import PATIENCE_S, until
 
@@ -195,3 +196,24 @@ def test_node_keeps_polling_and_stops_cleanly(fault: str, handler, capsys):
 
     assert (ERROR in capsys.readouterr().err) == (fault != "attributes")
     assert ("a callback failed" in handler.stream.getvalue()) == (fault == "attributes")
+
+
+@pytest.mark.parametrize("fault", ["record factory", "handler filter"])
+def test_errors_in_records_of_asyncio_are_only_caught_in_the_threads_of_pydrm(fault: str, queued, caplog, capsys):
+    """A node's thread creates an event loop, which asyncio logs at DEBUG. The node would never start."""
+    caplog.set_level("DEBUG", "asyncio")
+
+    def create_loop() -> None:
+        never_wait()
+        asyncio.new_event_loop().close()
+
+    with pytest.MonkeyPatch.context() as patch, ThreadPoolExecutor(1) as thread:
+        patch.setattr(caplog.handler, "filters", [])
+        FAULTS[fault](patch, caplog.handler)
+        thread.submit(create_loop).result()
+        with pytest.raises(LookupError):
+            logging.getLogger("asyncio").debug("in the app's thread")
+    # Handled after the error.
+    get_logger("pydrm.test").warning("one")
+
+    assert capsys.readouterr().err.count(ERROR) == 1
