@@ -225,10 +225,15 @@ def mosquitto(directory: Path) -> Iterator[Server]:
 
 
 @contextlib.contextmanager
-def postgres(directory: Path) -> Iterator[Server]:
-    """With a superuser `postgres`, who needs no password from this machine."""
+def postgres(directory: Path, *, standby_of: Server | None = None) -> Iterator[Server]:
+    """With a superuser `postgres`, who needs no password from this machine. A standby is read-only."""
     places = [str(path) for path in sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)]
-    initdb, binary = (program(name, "postgresql", *places) for name in ("initdb", "postgres"))
+    binary = program("postgres", "postgresql", *places)
+    if standby_of is None:
+        create = [program("initdb", "postgresql", *places), "-A", "trust"]
+    else:
+        source = ["-h", "127.0.0.1", "-p", str(standby_of.port)]
+        create = [program("pg_basebackup", "postgresql", *places), *source, "--write-recovery-conf", "-c", "fast"]
     # It refuses to run as root, and a pytest directory is nobody's but root's.
     user = "postgres" if os.getuid() == 0 else ""
     with Ports() as ports, tempfile.TemporaryDirectory(prefix="pydrm-postgres-") as name:
@@ -236,7 +241,7 @@ def postgres(directory: Path) -> Iterator[Server]:
         if user:
             shutil.chown(name, user)
         made = subprocess.run(
-            [initdb, "-D", str(data), "-U", "postgres", "-A", "trust", "--no-sync"],
+            [*create, "-D", str(data), "-U", "postgres", "--no-sync"],
             check=False,
             capture_output=True,
             text=True,
