@@ -23,7 +23,7 @@ WEBHOOK = {"topics": "t", "secret": "whsec_" + "A" * 32, "allow": ["127.0.0.1/32
         ("webhook", "https", "on_request", WEBHOOK),
     ],
 )
-def test_connections_use_the_stored_certificate_and_its_renewal(tmp_path, kind, scheme, hook, fields):
+def test_stored_certificate_and_its_renewal_are_each_loaded_once(tmp_path, monkeypatch, kind, scheme, hook, fields):
     [code] = [block.code for block in blocks("python") if "def write_certificates" in block.code]
     own, first, renewed = (SelfSigned(tmp_path / name) for name in ("server", "first", "renewed"))
     context = own.context()
@@ -31,10 +31,12 @@ def test_connections_use_the_stored_certificate_and_its_renewal(tmp_path, kind, 
     for client in (first, renewed):
         context.load_verify_locations(client.certificate)
     paths = {field: str(tmp_path / field) for field in ("tls_ca", "tls_cert", "tls_key")}
-    clients = []
+    clients, loads = [], []
+    load = ssl.SSLContext.load_cert_chain
+    monkeypatch.setattr(ssl.SSLContext, "load_cert_chain", lambda *given, **named: loads.append(load(*given, **named)))
 
     async def load_pems(id):
-        certificate = (renewed if clients else first).certificate
+        certificate = (first if len(clients) < 2 else renewed).certificate
         files = [own.certificate, certificate, certificate.with_suffix(".key")]
         return {field: file.read_bytes() for field, file in zip(paths, files, strict=True)}
 
@@ -53,5 +55,6 @@ def test_connections_use_the_stored_certificate_and_its_renewal(tmp_path, kind, 
 
     asyncio.run(scenario())
 
-    assert clients[0] == "first"
+    assert clients[:2] == ["first", "first"]
+    assert len(loads) == 2
     assert (tmp_path / "tls_key").stat().st_mode & 0o777 == 0o600
