@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import ast
+import contextlib
 import re
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import attrs
 
-__all__ = ["ROOT", "Block", "blocks"]
+__all__ = ["ROOT", "Block", "blocks", "imported_by"]
 
 ROOT = Path(__file__).parents[2]
 FENCE = re.compile(r"^```(\w+)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
@@ -35,3 +38,15 @@ def blocks(language: str) -> Iterator[Block]:
             if found[1] == language:
                 line = text.count("\n", 0, found.start(2)) + 1
                 yield Block(str(path.relative_to(ROOT)), line, found[2])
+
+
+def imported_by(page: str) -> dict[str, Any]:
+    """Return the names that *page* imports, for a test that runs only some of its blocks."""
+    names: dict[str, Any] = {}
+    for block in blocks("python"):
+        if block.page == page:
+            for statement in ast.parse(block.code).body:
+                if isinstance(statement, ast.Import | ast.ImportFrom):
+                    with contextlib.suppress(ModuleNotFoundError):  # another example's SDK
+                        exec(ast.unparse(statement), names)
+    return names

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import ast
-import contextlib
 import re
 from collections.abc import Iterable, Iterator
 
 import attrs
 
-from tests.docs.pages import Block, blocks
+from tests.docs.pages import Block, blocks, imported_by
 from tests.docs.reader import names
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
@@ -43,12 +42,11 @@ class Printed:
 
     def register(self, drm: object, **stand_ins: object) -> object:
         """Register it with *drm*, and return it. The *stand_ins* take precedence over its page's helpers."""
-        page = names()
+        page = names() | imported_by(self.page)
         for block in blocks("python"):
             if block.page == self.page:
                 for statement in filter(_is_definition, ast.parse(block.code).body):
-                    with contextlib.suppress(ImportError):  # another example's SDK
-                        exec(ast.unparse(statement), page)
+                    exec(ast.unparse(statement), page)
         page |= stand_ins | {"drm": drm}
         exec(f"{ast.unparse(self.function)}\n{self.registration}", page)
         return page[self.function.name]
@@ -80,12 +78,10 @@ def printed(id: str) -> Printed:
 
 
 def _is_definition(statement: ast.stmt) -> bool:
-    """Whether it is an import, a constant or a helper."""
+    """Whether it is a constant or a helper."""
     if isinstance(statement, Function):
         return not statement.decorator_list
-    if isinstance(statement, ast.Assign):
-        return isinstance(statement.value, ast.Constant)
-    return isinstance(statement, ast.Import | ast.ImportFrom)
+    return isinstance(statement, ast.Assign) and isinstance(statement.value, ast.Constant)
 
 
 def _called(statements: Iterable[ast.stmt]) -> set[str]:

@@ -9,7 +9,7 @@ from aiohttp import web
 from pydrm import Resource, Websocket
 from pydrm.testing import SimulatedCluster
 from pydrm.testing.ports import Ports
-from tests.docs.pages import blocks
+from tests.docs.pages import blocks, imported_by
 from tests.real_kinds.cluster import with_cluster
 
 
@@ -45,8 +45,8 @@ class App:
 
     def register(self, drm):
         [code] = [one.code for one in blocks("python") if one.page == "docs/recipes.md" and "clean_up" in one.code]
-        names = (asyncio, Resource, Websocket, self.load_customers, self.delete_customer, self.cancel_subscription)
-        exec(code, {one.__name__: one for one in names} | {"drm": drm})
+        names = (self.load_customers, self.delete_customer, self.cancel_subscription)
+        exec(code, imported_by("docs/recipes.md") | {one.__name__: one for one in names} | {"drm": drm})
         drm.on_message("events")(AsyncMock())
 
     async def load_customers(self):

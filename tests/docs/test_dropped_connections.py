@@ -7,16 +7,14 @@ The recipes for symbols, chats, forwarding and exactly-once storage have such a 
 import asyncio
 import re
 import sqlite3
-from collections import defaultdict, deque
 from contextlib import closing
 from unittest import mock
 
-import aiohttp
 import pytest
 from aiohttp import web
 
 from pydrm import Resource, Unavailable, Websocket
-from tests.docs.pages import blocks
+from tests.docs.pages import blocks, imported_by
 from tests.real_kinds.cluster import with_cluster
 
 HOME_LOGIN = [{"type": "auth_required"}, {"type": "auth_ok"}, {"success": True}]
@@ -52,7 +50,7 @@ async def start(cluster, respond, name, pattern, **page):
     page["address"] = await cluster.serve_http(respond)
     found = [one.code for one in blocks("python") if one.page == f"docs/{name}.md" and re.search(pattern, one.code)]
     code = re.sub(r"wss?://[\w.:]+", f"ws://{page['address']}", "".join(found))
-    page |= {one.__name__: one for one in (aiohttp, asyncio, defaultdict, deque, Websocket)}
+    page |= imported_by(f"docs/{name}.md")
     page["load_token"] = mock.AsyncMock(return_value="good")
 
     def register(drm):

@@ -1,14 +1,12 @@
 """The long poll of docs/http-poll.md, against a server that behaves like Telegram's. In virtual time."""
 
 import asyncio
-import logging
 from functools import partial
 
 from aiohttp import web
 
-from pydrm import HttpPoll, Response
 from pydrm.testing.ports import Ports
-from tests.docs.pages import blocks
+from tests.docs.pages import blocks, imported_by
 from tests.real_kinds.cluster import with_cluster
 
 BAD = 2
@@ -54,7 +52,7 @@ class App:
         self.saved, self.is_down, self.resource = {}, False, None
 
     def register(self, drm):
-        page = {"drm": drm, "logging": logging, "HttpPoll": HttpPoll, "Response": Response}
+        page = imported_by("docs/http-poll.md") | {"drm": drm}
         exec(self._code, page := page | {"load_token": self._load_token, "save_update": self._save_update})
         self.resource = page["resource"]
 

@@ -2,16 +2,14 @@
 
 import asyncio
 import contextlib
-import json
 import logging
-import zlib
 from collections import Counter
 from decimal import Decimal
 
 import pytest
 from aiohttp import WSMsgType, web
 
-from pydrm import Resource, Temporary, Websocket
+from pydrm import Resource
 from pydrm.testing.ports import Ports
 from tests.docs.pages import blocks
 from tests.real_kinds.cluster import with_cluster
@@ -131,8 +129,7 @@ class App:
 
     async def start(self, name="a", *, runs_tasks=True, **settings):
         self._url = self._url or f"ws://{await self._cluster.serve_http(self.exchange.serve)}"
-        names = (asyncio, json, logging, zlib, Decimal, Temporary, Websocket, self.load_symbols, self.insert_trades)
-        page = {one.__name__: one for one in names}
+        page = {"load_symbols": self.load_symbols, "insert_trades": self.insert_trades}
         page["save_trade"] = lambda trade: self.insert_trades([trade])
         self.pages[name] = page
 

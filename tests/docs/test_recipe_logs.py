@@ -30,7 +30,7 @@ def test_log_lines_and_spans_name_the_resource(
     save = AsyncMock()
 
     async def scenario() -> dict[str, int]:
-        async with recipe("traced", Server(1, 2).answer, logging=logging, save_order=save) as page:
+        async with recipe("traced", Server(1, 2).answer, save_order=save) as page:
             await page["drm"].add(Websocket(id, url=page["url"], on_message="traced") for id in "xy")
             await until(lambda: save.await_count == 4)
             page["logger"].warning("outside")

@@ -14,7 +14,7 @@ from unittest.mock import AsyncMock
 import pytest
 from aiohttp import web
 
-from pydrm import Message, Permanent, Unavailable, Websocket, event_id
+from pydrm import Message, Permanent, Unavailable, Websocket
 from tests.docs.pages import blocks
 from tests.docs.test_recipes import recipe
 from tests.handlers.webhook.receiver import Receiver
@@ -106,7 +106,7 @@ def test_fast_feed_loses_nothing(monkeypatch, fault):
         return socket
 
     async def scenario():
-        async with Receiver() as receiver, recipe("forward", feed, event_id=event_id) as page:
+        async with Receiver() as receiver, recipe("forward", feed) as page:
             drm = page["drm"]
 
             async def faulty(message, *args, **options):

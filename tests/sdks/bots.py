@@ -7,7 +7,6 @@ An SDK is imported only when its wrapper is used, so the recipes also run where 
 import asyncio
 import contextlib
 import importlib
-import logging
 import os
 import re
 import socket
@@ -19,7 +18,7 @@ import yarl
 
 import pydrm
 from pydrm.testing.ports import Ports
-from tests.docs.pages import ROOT, blocks
+from tests.docs.pages import ROOT, blocks, imported_by
 from tests.real_kinds import cluster as virtual
 from tests.sdks.vendors import Discord, Slack, Telegram
 from tests.waiting import PATIENCE_S
@@ -155,15 +154,12 @@ class Bots:
 
         page, pattern = RECIPES[self.client]
         code = "".join(one.code for one in blocks("python") if one.page == page and re.search(pattern, one.code))
-        self._page = {
+        self._page = imported_by(page) | {
             "drm": drm,
             "load_token": load_token,
             "save_event": lambda event: self._store(event.get("content") or event["event"]["text"]),
             "save_update": lambda id, update: self._store(update["message"]["text"]),
         }
-        if self.client == "telegram_recipe":  # its page imports these further up
-            self._page |= {name: getattr(pydrm, name) for name in ("HttpPoll", "Response")}
-            self._page["logging"] = logging
         exec(re.sub(r"s://[\w.]+", self.vendor.url.removeprefix("http"), code), self._page)
 
 
