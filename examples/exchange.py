@@ -5,7 +5,7 @@ A trading account at an exchange, with one connection in the whole cluster.
 
 This starts a fake exchange and three nodes. The exchange requires a signed login and a listen key that must be renewed.
 It sends a snapshot of thousands of messages, responds with 429, and expires listen keys. Meanwhile the connected node
-is killed. `set_up` has all the code that an app needs to handle this.
+is killed. `set_up` has all the code that an app needs to handle this. The nodes log warnings about these faults.
 """
 
 from __future__ import annotations
@@ -216,9 +216,10 @@ async def main() -> None:
             if number == 2:
                 nodes[client].kill()
                 print(f"{client} is killed", flush=True)
+        # After SIGTERM, the holder would warn that no node can take the account over.
         for node in nodes.values():
             if node.returncode is None:
-                node.terminate()
+                node.kill()
         for node in nodes.values():
             await node.wait()
     await runner.cleanup()

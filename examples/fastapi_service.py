@@ -65,6 +65,7 @@ async def on_price(message: Message) -> None:
     symbol, price = message.resource.id, message.data["price"]
     with closing(prices()) as database, database:
         # The fencing token rejects late writes from a previous holder that was frozen.
+        # With `overlap`, deduplicate by id instead; see docs/websocket.md#moving-without-a-gap.
         database.execute(
             "insert into prices values (?, ?, ?) on conflict (symbol) do update "
             "set price = excluded.price, token = excluded.token where excluded.token >= token",

@@ -94,6 +94,10 @@ async def main(nights: int, every_s: float) -> None:
             print(f"night {night} on node {holder}", flush=True)
             if number == 0:
                 await nodes.pop(holder).stop()
+        # Otherwise the last holder would warn that no node can take the job over.
+        await next(iter(nodes.values())).remove("report")
+        while any(drm.resources() for drm in nodes.values()):  # noqa: ASYNC110 (there is no event for it)
+            await asyncio.sleep(0.05)
         await asyncio.gather(*(drm.stop() for drm in nodes.values()))
 
 

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from pydrm import Client
+from tests.example_logs.checked import without_warnings
 from tests.waiting import PATIENCE_S
 
 EXAMPLES = Path(__file__).parents[1] / "examples"
@@ -37,8 +38,11 @@ def test_a_killed_leader_comes_back_and_ctrl_c_leaves_nothing(tmp_path: Path) ->
         raise AssertionError(f"exited without printing {pattern!r}:\n{''.join(lines)}")
 
     command = [sys.executable, EXAMPLES / "cluster.py", "--nodes", "5"]
-    environment = os.environ | {"PYTHONPATH": str(EXAMPLES.parent), "TMPDIR": str(tmp_path)}
-    with subprocess.Popen(command, cwd=tmp_path, env=environment, stdout=subprocess.PIPE, text=True) as run:
+    environment = os.environ | {"TMPDIR": str(tmp_path)}
+    with (
+        without_warnings("cluster.py", "cluster_app.py") as variables,
+        subprocess.Popen(command, cwd=tmp_path, env=environment | variables, stdout=subprocess.PIPE, text=True) as run,
+    ):
         try:
             client = Client(expect(r"Admin page: (\S+)")[1])
             leader = expect(r"Kill the leader, (\w)")[1]

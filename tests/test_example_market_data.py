@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import os
 import re
 import runpy
 import sqlite3
@@ -15,6 +16,7 @@ from examples.market_data.demo import NODES, Demo
 from pydrm import Client, Temporary
 from pydrm.testing.ports import Ports
 from tests.docs.pages import ROOT
+from tests.example_logs.checked import without_warnings
 from tests.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.slow
@@ -34,9 +36,10 @@ def _settings(monkeypatch):
 def test_demo_misses_nothing():
     command = [sys.executable, "-m", "examples.market_data.demo"]
 
-    run = subprocess.run(command, capture_output=True, text=True, check=False)
+    with without_warnings("market_data") as variables:
+        run = subprocess.run(command, env=os.environ | variables, capture_output=True, text=True, check=False)
+        assert run.returncode == 0, run.stdout + run.stderr
 
-    assert run.returncode == 0, run.stdout + run.stderr
     *_, killed, _, trades, news = run.stdout.splitlines()
     assert killed.startswith("kill -9 ")
     assert re.fullmatch(r"trades: ([1-9]\d+) sent, \1 stored, 0 missed", trades)

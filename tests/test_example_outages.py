@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import importlib
+import logging
 import time
 from datetime import datetime
 from pathlib import Path
@@ -265,10 +266,12 @@ def test_every_example_is_covered():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("example", EXAMPLES)
-def test_example_shows_an_outage_and_recovers(example, world):
+def test_example_shows_an_outage_and_recovers(example, world, caplog):
     async def scenario():
         running = asyncio.create_task(EXAMPLES[example](world))
-        await asyncio.sleep(5)
+        await asyncio.sleep(30)
+        assert [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING] == []
+
         for fault in (reset, hang):
             assert await world.share_open(10) == 1, running
 

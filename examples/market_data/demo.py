@@ -16,6 +16,7 @@ from pathlib import Path
 
 from websockets.asyncio.server import serve
 
+from pydrm import Client
 from pydrm.testing.ports import Ports
 
 from .database import Database
@@ -130,6 +131,13 @@ class Demo:
         await asyncio.sleep(1)  # let the newest connections receive trades too
         self._trading.cancel()
         await self.catch_up()
+        # Close the feeds first, or the nodes would warn that no other can take them over.
+        running = [self.admins[name] for name, process in self.nodes.items() if process.poll() is None]
+        client = Client(",".join(running), timeout=TIMEOUT_S)
+        await asyncio.to_thread(client.remove, "trades-1", "trades-2", "news")
+        async with asyncio.timeout(TIMEOUT_S):
+            while await asyncio.to_thread(client.resources):  # noqa: ASYNC110 (other processes close them)
+                await asyncio.sleep(0.1)
         for process in self.nodes.values():
             process.terminate()
         await until(lambda: all(process.poll() is not None for process in self.nodes.values()))

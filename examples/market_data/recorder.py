@@ -36,7 +36,9 @@ trades = [
         on_connect="trades",
         on_message="trades",
         apart="trades",  # a crash closes only one of the two
-        overlap=True,  # a move opens the new connection first
+        # A move opens the new connection first. So the database deduplicates by id, and must not reject lower
+        # fencing tokens; see docs/websocket.md#moving-without-a-gap.
+        overlap=True,
         queue=10_000,
     )
     for id in ("trades-1", "trades-2")

@@ -1,0 +1,26 @@
+"""No wrapper in examples/sdks logs a warning on a healthy run, and neither does its SDK."""
+
+import asyncio
+import logging
+
+import pytest
+
+from tests.docs.pages import ROOT
+from tests.example_logs.checked import OVERLOAD
+from tests.sdks.bots import WRAPPERS, run
+
+KINDS = {name: kind for kind, name in WRAPPERS.items()}
+
+
+@pytest.mark.parametrize("example", sorted(path.stem for path in ROOT.glob("examples/sdks/*.py")))
+def test_wrapper_starts_receives_and_stops_without_a_warning(example, caplog):
+    async def scenario(bots):
+        await bots.start()
+        await bots.verify()
+        await asyncio.sleep(3)  # discord.py has a task that outlives its client for two seconds after connecting
+        await bots.drm.stop()
+
+    run(scenario, KINDS[example])
+
+    logged = [one for one in caplog.records if one.levelno >= logging.WARNING]
+    assert [one.getMessage() for one in logged if getattr(one, "event_name", "") not in OVERLOAD] == []
