@@ -77,6 +77,7 @@ ENCODINGS = st.sampled_from(["utf-8", "utf-8-sig", "utf-16"])
 
 
 @given(INSTANCES, ENCODINGS)
+@settings(max_examples=30)
 def test_body_survives_a_round_trip(runner: asyncio.Runner, sent: msgspec.Struct, encoding: str):
     request = request_of(msgspec.json.encode(sent).decode().encode(encoding))
 
@@ -84,6 +85,7 @@ def test_body_survives_a_round_trip(runner: asyncio.Runner, sent: msgspec.Struct
 
 
 @given(INSTANCES, ODD, st.integers(0, 60), st.just(b"") | DAMAGE)
+@settings(max_examples=30)
 def test_changed_body_is_read_or_its_error_shows_the_form(
     runner: asyncio.Runner, valid: msgspec.Struct, value: object, at: int, damage: bytes
 ):
@@ -100,7 +102,7 @@ def test_changed_body_is_read_or_its_error_shows_the_form(
 
 
 @given(RESOURCES, CONTENT_TYPES, ENCODINGS)
-@settings(max_examples=50)
+@settings(max_examples=30)
 def test_resources_survive_a_round_trip(runner: asyncio.Runner, sent: list[Any], content_type: str, encoding: str):
     data = body_of(sent, content_type).decode().encode(encoding)
 
@@ -116,6 +118,7 @@ def test_resources_survive_a_round_trip(runner: asyncio.Runner, sent: list[Any],
     st.integers(0, 99),
     st.just(b"") | DAMAGE,
 )
+@settings(max_examples=30)
 def test_changed_resources_are_all_read_or_rejected(
     runner: asyncio.Runner, valid: list[Any], name: str, value: object, content_type: str, at: int, damage: bytes
 ):

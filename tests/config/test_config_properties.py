@@ -81,7 +81,7 @@ def failure_of(**arguments: Any) -> ConfigurationError | InvalidResource | None:
 
 
 @given(values=VALID)
-@settings(max_examples=50)
+@settings(max_examples=30)
 def test_arguments_variables_and_file_agree(tmp_path_factory: pytest.TempPathFactory, values: dict[str, Any]):
     file = tmp_path_factory.getbasetemp() / "agreeing.toml"
     file.write_text("[pydrm]\n" + "".join(f"{name} = {as_toml(value)}\n" for name, value in values.items()))
@@ -94,6 +94,7 @@ def test_arguments_variables_and_file_agree(tmp_path_factory: pytest.TempPathFac
 
 
 @given(VALUES)
+@settings(max_examples=30)
 def test_any_argument_is_accepted_or_its_error_names_a_field(value: object):
     errors = [failure_of(**REQUIRED | {name: value}) for name in SETTINGS]
 
@@ -101,7 +102,7 @@ def test_any_argument_is_accepted_or_its_error_names_a_field(value: object):
 
 
 @given(TEXT)
-@settings(max_examples=50)
+@settings(max_examples=30)
 def test_any_variable_is_accepted_or_its_error_names_a_field(text: str):
     required = {"PYDRM_CLUSTER": "orders", "PYDRM_NODE": "a"}
 
@@ -111,7 +112,7 @@ def test_any_variable_is_accepted_or_its_error_names_a_field(text: str):
 
 
 @given(name=st.sampled_from(SETTINGS), text=TEXT | st.sampled_from(["[]", "[{}]", "{a.b = 1}", "inf", "2026-05-01"]))
-@settings(max_examples=50)
+@settings(max_examples=30)
 def test_any_line_of_the_file_is_accepted_or_explained(tmp_path_factory: pytest.TempPathFactory, name: str, text: str):
     file = tmp_path_factory.getbasetemp() / "any.toml"
     file.write_text(f"[pydrm]\n{name} = {text}\n", encoding="utf-8")

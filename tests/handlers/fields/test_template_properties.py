@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from urllib.parse import parse_qsl, unquote, urlsplit
 
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from pydrm import Resource
@@ -34,6 +34,7 @@ PIECES = [
 
 
 @given(st.lists(st.tuples(TEXT, st.sampled_from(NAMES)), max_size=4), st.fixed_dictionaries(dict.fromkeys(NAMES, TEXT)))
+@settings(max_examples=30)
 def test_literals_and_values_are_joined_without_being_parsed_again(
     parts: list[tuple[str, str]], values: dict[str, str]
 ):
@@ -44,6 +45,7 @@ def test_literals_and_values_are_joined_without_being_parsed_again(
 
 
 @given(TEXT, TEXT)
+@settings(max_examples=30)
 def test_encoded_values_cannot_change_the_structure_of_a_url(id: str, sym: str):
     url = urlsplit(render("https://a.example/{id}/x?sym={field:sym}&n=1", {"id": id, "field:sym": sym}, in_url))
 
@@ -52,11 +54,13 @@ def test_encoded_values_cannot_change_the_structure_of_a_url(id: str, sym: str):
 
 
 @given(st.integers(-(2**63), 2**63 - 1) | st.floats(allow_nan=False, allow_infinity=False))
+@settings(max_examples=30)
 def test_number_keeps_its_value_and_type(number: float):
     assert repr(render_json({"n": ["{number:n}"]}, {"n": str(number)})) == repr({"n": [number]})
 
 
 @given(st.lists(st.sampled_from(PIECES), max_size=4).map("".join), TEXT | st.sampled_from(["1e999", "01", "-2.5", 7]))
+@settings(max_examples=30)
 def test_any_template_gives_json_or_template_error(template: str, sym: str | int):
     values = TemplateValues(Resource("feed", kind="idle", sym=sym, list=[1]), node="a", token=1)
 

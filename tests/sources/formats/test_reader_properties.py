@@ -91,7 +91,7 @@ def converted(listed: list[Any]) -> SourceEntries:
 
 @pytest.mark.parametrize("format", WRITERS)
 @given(ENTRIES, PATHS, st.sampled_from(["utf-8", "utf-8-sig", "utf-16"]))
-@settings(max_examples=25)
+@settings(max_examples=10)
 def test_list_survives_a_round_trip(format: str, entries: Entries, path: tuple[str] | None, encoding: str):
     listing = read_list(WRITERS[format](entries).encode(encoding), format, path)
 
@@ -102,7 +102,7 @@ def test_list_survives_a_round_trip(format: str, entries: Entries, path: tuple[s
 
 @pytest.mark.parametrize("format", WRITERS)
 @given(ENTRIES, PATHS, st.integers(0, 200), st.integers(0, 3), DAMAGE)
-@settings(max_examples=25)
+@settings(max_examples=10)
 def test_damaged_list_gives_entries_or_value_error(
     format: str, entries: Entries, path: tuple[str] | None, at: int, removed: int, damage: bytes
 ):

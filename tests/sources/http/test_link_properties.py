@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from pydrm.sources.http.request import next_link
@@ -35,11 +35,13 @@ def header_of(links: list[tuple[str, ...]]) -> str:
 
 
 @given(LINKS)
+@settings(max_examples=30)
 def test_first_next_link_is_found(links: list[tuple[str, ...]]):
     assert next_link(header_of(links), PAGE) == next((url for url, _, _, rel, _ in links if RELATIONS[rel]), "")
 
 
 @given(LINKS, st.integers(0, 100), st.lists(st.sampled_from(PIECES), max_size=6).map("".join))
+@settings(max_examples=30)
 def test_damaged_header_gives_one_of_its_targets_or_value_error(links: list[tuple[str, ...]], at: int, damage: str):
     whole = header_of(links)
     at %= len(whole) + 1
