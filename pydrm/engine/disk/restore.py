@@ -98,12 +98,12 @@ async def restore_newest(directory: DataDirectory, state: State) -> tuple[int, i
             heading, found = await restored(snapshots, snapshot)
         except SnapshotDamaged as error:
             _log.error("%s; trying an older one", error, extra=event("snapshot.damaged"))
-            snapshots.forget(snapshot.index)
+            snapshots.forget(snapshot.index, snapshot.term)
             continue
         mine = directory.identity.cluster_id
         if heading.cluster_id != mine and directory.identity.host:
             # It is from before a recovery of identical replicas, or from one that was interrupted and is hereby undone.
-            snapshots.forget(snapshot.index)
+            snapshots.forget(snapshot.index, snapshot.term)
             snapshots.remove([snapshot])
             continue
         if heading.cluster_id != mine:
