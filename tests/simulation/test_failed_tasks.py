@@ -11,6 +11,7 @@ from pydrm import Resource, Temporary, Unavailable
 from pydrm.system.tasks import create_lazy_task
 from pydrm.testing.simulation import SimulatedCluster
 from pydrm.testing.simulation.scheduler import SimLoop
+from tests.simulation.build import holding
 
 pytestmark = pytest.mark.smoke
 
@@ -131,3 +132,17 @@ def test_handler_that_fails_on_purpose_is_no_violation():
 
         assert len(calls) > 1
         assert cluster.verify() == []
+
+
+def test_reconnect_that_fails_after_its_caller_was_cancelled_is_no_violation():
+    cluster = holding(3)
+    node = cluster.nodes["a"]
+    [id] = [one.resource for one in node.manager.assignments() if one.holder == "b"]
+    cluster.pause("b")
+
+    call = node.host.app.create_task(node.manager.reconnect(id, timeout=0.5))
+    cluster.run(0.1)
+    assert call.cancel()
+    cluster.run(1.0)
+
+    assert cluster.verify() == []
