@@ -31,12 +31,13 @@ def test_stored_certificate_and_its_renewal_are_each_loaded_once(tmp_path, monke
     for client in (first, renewed):
         context.load_verify_locations(client.certificate)
     paths = {field: str(tmp_path / field) for field in ("tls_ca", "tls_cert", "tls_key")}
-    clients, loads = [], []
+    clients, loads, clients_at_call = [], [], set()
     load = ssl.SSLContext.load_cert_chain
     monkeypatch.setattr(ssl.SSLContext, "load_cert_chain", lambda *given, **named: loads.append(load(*given, **named)))
 
     async def load_pems(id):
-        certificate = (first if len(clients) < 2 else renewed).certificate
+        clients_at_call.add(len(clients))
+        certificate = (first if len(clients_at_call) <= 2 else renewed).certificate
         files = [own.certificate, certificate, certificate.with_suffix(".key")]
         return {field: file.read_bytes() for field, file in zip(paths, files, strict=True)}
 

@@ -1,7 +1,7 @@
 """
 The printed pools write again after a failover of a real PostgreSQL. Each test waits for their timeouts, about 20 s.
 
-With the defaults of psycopg, each wait would take over two minutes, which is more than `PATIENCE_S`.
+With the defaults of psycopg, each test would take over two minutes, which is more than `PATIENCE_S`.
 """
 
 import asyncio
@@ -100,7 +100,8 @@ async def writer_at(address, recipe):
         try:
             yield writer
         finally:
-            writer.kill()
+            with contextlib.suppress(ProcessLookupError):
+                writer.kill()
             await writer.communicate()
 
 
@@ -143,7 +144,7 @@ def test_pool_gives_up_on_a_vanished_host(primary, recipe):
     """Each wait has its own setting: for a statement's result, for an acknowledgement, and for a new connection."""
 
     async def scenario(address, admin):
-        async with writer_at(address, recipe) as writer:
+        async with writer_at(address, recipe) as writer, asyncio.timeout(PATIENCE_S):
             admin.execute("select pg_advisory_lock(1)")
             insert(writer, 1, after="pg_advisory_xact_lock_shared(1)")
             await admin.until_blocked(1)
@@ -158,6 +159,11 @@ def test_pool_gives_up_on_a_vanished_host(primary, recipe):
 
             await admin.until("select number from orders", [1, 2])
             await until(lambda: all(waiting.done() for waiting in address.unanswered))
+
+            # The timeout of `sql` comes later, and discards only one dead connection each time.
+            writer.kill()
+            errors = (await writer.stdout.read()).split()
+            assert b"OperationalError" in errors and b"TimeoutError" not in errors
 
     with admin_of(primary) as admin:
         asyncio.run(scenario(Address(primary), admin))
