@@ -76,6 +76,24 @@ def test_polls_of_five_nodes_share_a_limit():
 
 
 @pytest.mark.slow
+def test_polls_stop_colliding_at_a_limit_without_bursts():
+    """Fifteen polls use 30% of the limit, which rejects with nginx's default status."""
+    late = []
+
+    async def counted(trial, provider, client):
+        await polls(trial, provider, client)
+        accepted, rejected = len(provider.accepted), len(provider.rejected)
+        await asyncio.sleep(20)
+        late.extend([len(provider.accepted) - accepted, len(provider.rejected) - rejected])
+
+    Trial(counted, [Bucket(10)], client=Nodes, count=15, per_s=3, seconds=60, status=503).run()
+
+    accepted, rejected = late
+    assert accepted >= 55
+    assert rejected <= 3
+
+
+@pytest.mark.slow
 def test_outage_gets_few_probes_although_polls_are_open():
     result = Trial(polls, [Outage(20)], client=Nodes, count=20, per_s=2, seconds=80).run()
 
