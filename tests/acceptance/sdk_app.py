@@ -19,10 +19,10 @@ from pydrm import Hold, ResourceManager
 from tests.docs.pages import blocks
 
 
-def register_documented(drm: ResourceManager, port: int, store: Any) -> Any:
+def register_documented(drm: ResourceManager, port: int, store_all: Any) -> Any:
     """Run the code of the page, with *port* in place of 443, and return its handler."""
     [block] = [one for one in blocks("python") if one.page == "docs/wrap-an-sdk.md" and "def prices" in one.code]
-    names = {"drm": drm, "store": store}
+    names = {"drm": drm, "store_all": store_all}
     exec(block.code.replace("[443]", f"[{port}]"), names)
     return names["prices"]
 
@@ -35,8 +35,9 @@ def set_up(drm: ResourceManager) -> None:
         async def put(self, text: str) -> None:
             os.write(output, f"{text}\n".encode())
 
-    async def store(price: int, token: int) -> None:
-        await received.put(f"price {price} under token {token}")
+    async def store_all(prices: list[int], token: int) -> None:
+        for price in prices:
+            await received.put(f"price {price} under token {token}")
 
     def block(*_: object) -> None:
         while not (directory / "unblock").exists():
@@ -45,7 +46,7 @@ def set_up(drm: ResourceManager) -> None:
     received: Any = Received()
     for example in (lines, mqtt, postgres_listen):
         example.register(drm, received)
-    prices = register_documented(drm, int(os.environ["SDK_PORT"]), store)
+    prices = register_documented(drm, int(os.environ["SDK_PORT"]), store_all)
     signal.signal(signal.SIGUSR1, block)
 
     @drm.handler("unguarded")

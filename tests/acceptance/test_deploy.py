@@ -24,9 +24,9 @@ import pytest
 from pydrm.testing.ports import Ports
 from pydrm.testing.witness import Witness
 from tests.deploy.services import DEPLOY, READERS, Service
+from tests.example_logs.checked import without_warnings
 from tests.waiting import PATIENCE_S
 
-ROOT = Path(__file__).parents[2]
 URL = "wss://example.com/btc"
 TOKEN = "a-token-for-this-test-only"
 
@@ -121,16 +121,16 @@ def wait_joined(node: Running) -> None:
 def started(services: Sequence[Service], directory: Path, url: str) -> Iterator[Mapping[str, Running]]:
     """Run each service with the files of a machine of its own, and addresses on loopback."""
     with Ports() as ports, contextlib.ExitStack() as ends:
+        variables = ends.enter_context(without_warnings("deploy"))
         [voters] = {tuple(tomllib.loads(service.config)["pydrm"].get("peers", ())) for service in services}
         peers = {name: f"127.0.0.1:{ports.reserve()}" for name in voters or [service.name for service in services]}
         running = {}
         for service in services:
             machine = directory / service.name
             admin, web, probes = (f"127.0.0.1:{ports.reserve()}" for _ in range(3))
-            environment = os.environ | dict(service.environment)
+            environment = os.environ | variables | dict(service.environment)
             environment["PYDRM_CONFIG"] = written(machine, service, url)
             environment |= {
-                "PYTHONPATH": str(ROOT),
                 "PYDRM_BIND": peers.get(service.name) or f"127.0.0.1:{ports.reserve()}",
                 "PYDRM_ADMIN": admin,
                 "PYDRM_PROBES_BIND": probes,

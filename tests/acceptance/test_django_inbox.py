@@ -18,6 +18,7 @@ from examples.django_inbox.provider import Provider
 from pydrm import Client
 from pydrm.testing.ports import Ports
 from tests.docs.pages import ROOT
+from tests.example_logs.checked import without_warnings
 from tests.waiting import PATIENCE_S, until
 
 EXAMPLE = ROOT / "examples" / "django_inbox"
@@ -44,6 +45,7 @@ def test_runnode_stores_messages_and_answers_searches(tmp_path: Path, reloads: b
     manage = [sys.executable, "manage.py"]
     subprocess.run([*manage, "migrate", "inbox"], cwd=project, env=ENVIRONMENT, capture_output=True, check=True)
     stack = contextlib.ExitStack()
+    variables = stack.enter_context(without_warnings("django_inbox"))
     database = stack.enter_context(contextlib.closing(sqlite3.connect(project / "inbox.db", 30, isolation_level=None)))
     database.execute("insert into inbox_customer values (1, 'ann', 'secret')")
     admin = f"127.0.0.1:{stack.enter_context(Ports()).reserve()}"
@@ -60,7 +62,7 @@ def test_runnode_stores_messages_and_answers_searches(tmp_path: Path, reloads: b
             settings |= {"PYDRM_CLUSTER": "inbox", "PYDRM_NODE": "a", "PYDRM_ADMIN": admin}
             command = [*manage, "runnode", *["--reload"] * reloads]
             node = await asyncio.create_subprocess_exec(
-                *command, cwd=project, env=ENVIRONMENT | settings, start_new_session=True
+                *command, cwd=project, env=ENVIRONMENT | variables | settings, start_new_session=True
             )
             try:
                 provider.subjects["ann"].append("invoice")

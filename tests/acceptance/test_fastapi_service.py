@@ -18,6 +18,7 @@ from typing import Any
 import pytest
 
 from pydrm.testing.ports import Ports
+from tests.example_logs.checked import without_warnings
 from tests.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]
@@ -56,16 +57,15 @@ class Service:
 
 @pytest.fixture
 def service(tmp_path: Path) -> Iterator[Service]:
-    with Ports() as ports:
+    with Ports() as ports, without_warnings("fastapi_service.py") as variables:
         port = ports.reserve()
         command = ["uvicorn", "--app-dir", str(ROOT / "examples"), "fastapi_service:app", "--workers", "2"]
         settings = {
             "EXCHANGE": f"ws://127.0.0.1:{port}/exchange/{{id}}",
-            "PYTHONPATH": str(ROOT),
             "TMPDIR": str(tmp_path),
         }
         command = [sys.executable, "-m", *command, "--port", str(port)]
-        environment, log = os.environ | settings, tmp_path / "log"
+        environment, log = os.environ | variables | settings, tmp_path / "log"
         with (
             log.open("wb") as stderr,
             subprocess.Popen(command, cwd=tmp_path, env=environment, stderr=stderr, start_new_session=True) as server,
