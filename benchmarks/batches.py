@@ -1,7 +1,7 @@
 """
 Measures how fast the backlog of one websocket is stored in PostgreSQL, with and without `batch=`.
 
-    python benchmarks/batches.py [--rounds 5] [--messages 150000] [--commit-ms 3]    (needs PostgreSQL and psycopg)
+    python -m benchmarks.batches [--rounds 5] [--messages 150000] [--commit-ms 3]    (needs PostgreSQL and psycopg)
 
     by hand       bare `websockets`: one task reads into a bounded queue, and another stores all that is waiting
     batch         pydrm with `batch=1000` and a checkpoint, on `websockets`
@@ -33,10 +33,10 @@ from pathlib import Path
 
 import msgspec
 import psycopg
-from peers import servers
 from websockets.asyncio.client import connect
 from websockets.utils import accept_key
 
+from benchmarks.peers import servers
 from pydrm import Message, ResourceManager, Websocket
 from pydrm.testing.ports import Ports
 
@@ -142,7 +142,7 @@ def serve(client: str, dsn: str, count: int) -> float:
     with socket.create_server(("127.0.0.1", 0)) as server:
         server.settimeout(60)
         url = f"ws://127.0.0.1:{server.getsockname()[1]}/"
-        command = [sys.executable, __file__, "--client", client, url, dsn, str(count)]
+        command = [sys.executable, "-m", "benchmarks.batches", "--client", client, url, dsn, str(count)]
         with subprocess.Popen(command, stdout=subprocess.PIPE) as child, server.accept()[0] as connection:
             key = re.search(r"(?i)sec-websocket-key: *(\S+)", connection.recv(65536).decode())[1]
             connection.sendall(HEAD % accept_key(key).encode())

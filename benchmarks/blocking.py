@@ -1,7 +1,7 @@
 """
 Compares the memory and idle CPU time of plain `def` handlers and async handlers. Linux only.
 
-    python benchmarks/blocking.py [--handlers 500] [--seconds 20]
+    python -m benchmarks.blocking [--handlers 500] [--seconds 20]
 
 Each row is a new process with a single node, whose handlers only wait for their release.
 """

@@ -1,7 +1,7 @@
 """
 Measures how a busy app affects its node.
 
-    python benchmarks/busy.py [--resources 10000] [--seconds 10] [--busy-ms 0.03 0.1 0.3 1 3 inf] [--partition]
+    python -m benchmarks.busy [--resources 10000] [--seconds 10] [--busy-ms 0.03 0.1 0.3 1 3 inf] [--partition]
 
 Three nodes hold websockets. In each row, the event loop of the leader's app computes continuously, for the given
 milliseconds per iteration. Nothing should move. With "inf" the loop never yields, so the node must give up its lease

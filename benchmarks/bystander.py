@@ -1,7 +1,7 @@
 """
 Measures the longest pause of the app's event loop during each trouble of the bystander test.
 
-    python benchmarks/bystander.py [TROUBLE ...]
+    python -m benchmarks.bystander [TROUBLE ...]
 
 Three nodes and their servers share one loop, in virtual time. A pause is the CPU time that one iteration of that loop
 spends on one node's app, including garbage collections, so the machine's load hardly matters. The script exits with 1
@@ -19,11 +19,8 @@ import resource
 import sys
 import time
 from collections import Counter
-from pathlib import Path
 from typing import Any
 from unittest import mock
-
-sys.path.insert(0, str(Path(__file__).parent.parent))
 
 from tests.bystander.troubles import TROUBLES
 from tests.bystander.world import APP, World

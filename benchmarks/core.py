@@ -1,7 +1,7 @@
 """
 Measures the state machine alone, at a given size: no disk, no network, one process.
 
-    python benchmarks/core.py [--size 1000000]    (with pydrm installed)
+    python -m benchmarks.core [--size 1000000]    (with pydrm installed)
 
 Requests are decoded from Raft log entries, as in a node, but only `apply` is timed. The figures are CPU times of this
 process, so other processes on the machine don't affect them.

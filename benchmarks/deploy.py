@@ -1,7 +1,7 @@
 """
 Counts the connections that a deploy costs a third party, and compares them with the minimum.
 
-    python benchmarks/deploy.py [--nodes 3] [--resources 1000] [--surge]    (with pydrm installed)
+    python -m benchmarks.deploy [--nodes 3] [--resources 1000] [--surge]    (with pydrm installed)
 
 Each node in turn is stopped with SIGTERM and restarted. Once the load is balanced, the third party's connections are
 counted. The minimum for R resources on N nodes is R (1 + 2/N), with at most two per resource. With `--surge` a new node

@@ -1,7 +1,7 @@
 """
 Measures how long a resource has no holder, as seen by the third party. Prints the target, min, median and max.
 
-    python benchmarks/failover.py [--resources 1000] [--rounds 10] [--ttl 1.5]    (with pydrm installed)
+    python -m benchmarks.failover [--resources 1000] [--rounds 10] [--ttl 1.5]    (with pydrm installed)
 
 Three nodes, a third party and this script share one machine, so the results only show the order of magnitude.
 tests/acceptance checks that no resource is held twice or lost, without asserting timings.
@@ -20,8 +20,7 @@ import tempfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from peers.processes import compile_ahead
-
+from benchmarks.peers.processes import precompile
 from pydrm.testing.processes import ProcessCluster
 from pydrm.testing.witness import Witness
 
@@ -157,7 +156,7 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=10, metavar="N")
     parser.add_argument("--ttl", type=float, default=1.5, metavar="SECONDS", help="the nodes' lease_ttl")
     options = parser.parse_args()
-    compile_ahead()
+    precompile()
     print(f"{options.resources} resources, 3 nodes, {options.rounds} rounds, lease_ttl {options.ttl:g} s")
     print(f"{os.cpu_count()} cores, {platform.machine()}, {platform.system()}, Python {platform.python_version()}\n")
     print(f"{'milliseconds':<46}{'min':>9}{'median':>9}{'max':>9}{'target':>9}")

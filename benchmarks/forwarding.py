@@ -34,10 +34,10 @@ from typing import Any
 
 import aiohttp
 from aiohttp import web
-from peers import servers
-from peers.processes import Process
 from websockets.asyncio.client import connect
 
+from benchmarks.peers import servers
+from benchmarks.peers.processes import Process
 from pydrm import Message, RedisStream, Resource, ResourceManager, Webhook, Websocket, event_id
 from pydrm.testing.ports import Ports
 

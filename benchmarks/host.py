@@ -1,7 +1,7 @@
 """
 Measures what a node costs the web app in whose process it runs.
 
-    python benchmarks/host.py [--resources 0 3000] [--requests 8000] [--rounds 3] [--route async|sync] [--untuned]
+    python -m benchmarks.host [--resources 0 3000] [--requests 8000] [--rounds 3] [--route async|sync] [--untuned]
                               [--threshold 20000]
 
 The app is FastAPI under uvicorn. Each request parses an XML document into a tree with reference cycles, as an ORM or an

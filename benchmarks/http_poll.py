@@ -1,7 +1,7 @@
 """
 Compares the CPU time per request of an http_poll resource and of bare aiohttp.
 
-    python benchmarks/http_poll.py [--rounds 3] [--pollers 2000] [--interval 5] [--seconds 15]   (with pydrm installed)
+    python -m benchmarks.http_poll [--rounds 3] [--pollers 2000] [--interval 5] [--seconds 15]   (with pydrm installed)
 
 The clients alternate, each in its own processes:
 

@@ -1,7 +1,7 @@
 """
 Measures the CPU time per event of an http_stream resource, next to a bare aiohttp line reader.
 
-    python benchmarks/http_stream.py [--rounds 5] [--events 100000]    (with pydrm installed)
+    python -m benchmarks.http_stream [--rounds 5] [--events 100000]    (with pydrm installed)
 
     backlog   the server sends as fast as the client reads, so each read returns many events
     live      the server waits until the callback has reported each event on a pipe, so each read returns one, however

@@ -1,7 +1,7 @@
 """
 Finds how short a lease can be before healthy nodes lose theirs.
 
-    python benchmarks/lease.py [--ttl 0.5 1 1.5 2] [--resources 1000 10000] [--minutes 60] [--burn 2]
+    python -m benchmarks.lease [--ttl 0.5 1 1.5 2] [--resources 1000 10000] [--minutes 60] [--burn 2]
 
 For each number of resources and each `lease_ttl`, an undisturbed cluster of three nodes holds websockets. All clusters
 run concurrently, so they share the cores and any background noise. The third party's connection log shows how often a
@@ -22,8 +22,7 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
-from peers.trial import Trial, cpu_load
-
+from benchmarks.peers.trial import Trial, cpu_load
 from pydrm.testing.diary import Diary
 
 SLEEP_S = 0.1

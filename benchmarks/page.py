@@ -1,7 +1,7 @@
 """
 Measures how smoothly the admin page shows many resources, in Debian's Chromium:
 
-    pip install playwright && python benchmarks/page.py --resources 10000
+    pip install playwright && python -m benchmarks.page --resources 10000
 
 It prints the CPU time of the page's longest task: while it fills its list, while scrolling, while 1,000 resources
 change as well, and while the list is sorted by a live figure. A task above 50 ms is noticeable (W3C, Long Tasks API).

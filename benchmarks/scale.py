@@ -1,7 +1,7 @@
 """
 Measures the operations whose cost may grow with the number of resources: status, metrics and the refresh of a source.
 
-    python benchmarks/scale.py [--size 100000] [--source plugin|file]    (with pydrm[metrics] installed)
+    python -m benchmarks.scale [--size 100000] [--source plugin|file]    (with pydrm[metrics] installed)
 
 The node is a real one, alone and in memory. Its resources are of a custom kind and require a label that it lacks, so
 none is opened. The figures are CPU times of the whole process. The new list is measured once, and includes storing it.

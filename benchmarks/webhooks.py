@@ -1,5 +1,5 @@
 """
-Measures the webhook throughput and latency of three nodes: `python benchmarks/webhooks.py`.
+Measures the webhook throughput and latency of three nodes: `python -m benchmarks.webhooks`.
 
 Three processes keep their event stores on disk, and a fourth runs a minimal receiver. The baseline is the same number
 of bare aiohttp POSTs from one process. All processes share this machine's cores.

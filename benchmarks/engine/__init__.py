@@ -1,3 +1,3 @@
 """
-The modules of `benchmarks/engine.py`. `figures` has the measurements, and `child` runs in each node's process.
+The modules of `python -m benchmarks.engine`. `figures` has the measurements, and `child` runs in each node's process.
 """

@@ -11,8 +11,8 @@ from typing import Any
 
 from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, replicated
 
-from engine.child import RESOURCES_PER_COMMAND
-from engine.control import commands, reply
+from benchmarks.engine.child import RESOURCES_PER_COMMAND
+from benchmarks.engine.control import commands, reply
 
 __all__ = ["main"]
 

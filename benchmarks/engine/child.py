@@ -19,9 +19,9 @@ from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from engine import loads
-from engine.control import commands, reply
-from engine.probe import Probe
+from benchmarks.engine import loads
+from benchmarks.engine.control import commands, reply
+from benchmarks.engine.probe import Probe
 from pydrm import Resource, ResourceManager
 from pydrm.agent.budgets.shares import Shares
 from pydrm.agent.events.due import DueDeliveries

@@ -25,8 +25,6 @@ CHILD = "child"  # an internal sub-command
 NAMES = ("a", "b", "c")
 TIMEOUT_S = 60.0
 
-_SCRIPT = Path(__file__).resolve().parent.parent / "engine.py"
-
 
 class Node:
     """The process of one node; it can be killed and started again."""
@@ -51,7 +49,7 @@ class Node:
         self._replies = queue.Queue()
         with self._log.open("ab") as log:
             self._process = subprocess.Popen(
-                [sys.executable, str(_SCRIPT), CHILD, self._settings["role"]],
+                [sys.executable, "-m", "benchmarks.engine", CHILD, self._settings["role"]],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=log,

@@ -9,9 +9,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
-from engine.child import SMALL
-from engine.cluster import Cluster, Node
-from engine.testbed import Testbed, Watch, percentile
+from benchmarks.engine.child import SMALL
+from benchmarks.engine.cluster import Cluster, Node
+from benchmarks.engine.testbed import Testbed, Watch, percentile
 from pydrm.core.codec import encode_entry, encode_request
 from pydrm.core.commands.request import Request, RequestId
 

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from engine.cluster import Cluster, Node
+from benchmarks.engine.cluster import Cluster, Node
 
 __all__ = ["Testbed", "Watch", "percentile"]
 

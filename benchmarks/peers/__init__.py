@@ -1,6 +1,6 @@
 """
-The parts of `benchmarks/peers.py`: a `trial` starts three `holder` processes and reads the server's connection log.
+The parts of `python -m benchmarks.peers`: a `trial` starts three `replica` processes and reads the server's log.
 
-Holders coordinate through a `registry`: `etcd_leases`, `redis_locks`, `postgres_locks` or `uncoordinated`. pydrm needs
-no registry, so `pydrm_app` is a plain app. `report` prints the results.
+Each runs a `holder` with a `registry`: `etcd_leases`, `redis_locks`, `postgres_locks` or `uncoordinated`. pydrm needs
+neither, so `pydrm_app` is a plain app. `report` prints the results.
 """

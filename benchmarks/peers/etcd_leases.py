@@ -13,7 +13,7 @@ from collections.abc import Collection, Sequence
 
 import aetcd
 
-from peers.registry import MARGIN, RENEWALS_PER_TTL, batched, spawn
+from benchmarks.peers.registry import MARGIN, RENEWALS_PER_TTL, batched, spawn
 
 __all__ = ["EtcdLeases"]
 

@@ -17,7 +17,7 @@ from hashlib import blake2b
 
 from websockets.asyncio.client import ClientConnection, connect
 
-from peers.registry import Registry, spawn
+from benchmarks.peers.registry import Registry, spawn
 
 __all__ = ["Holder"]
 

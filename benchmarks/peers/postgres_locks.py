@@ -18,7 +18,7 @@ from typing import Any
 
 from psycopg import AsyncConnection, OperationalError
 
-from peers.registry import MARGIN, RENEWALS_PER_TTL, batched, spawn
+from benchmarks.peers.registry import MARGIN, RENEWALS_PER_TTL, batched, spawn
 
 __all__ = ["PostgresLocks"]
 

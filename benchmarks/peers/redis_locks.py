@@ -14,7 +14,7 @@ from collections.abc import Collection
 from redis.asyncio import Redis
 from redis.exceptions import RedisError
 
-from peers.registry import MARGIN, RENEWALS_PER_TTL, batched, spawn
+from benchmarks.peers.registry import MARGIN, RENEWALS_PER_TTL, batched, spawn
 
 __all__ = ["RedisLocks"]
 

@@ -1,1 +1,1 @@
-"""The processes of `benchmarks/websocket.py`: `server`, and `client`, which is bare `websockets` or a node of pydrm."""
+"""The processes of `python -m benchmarks.websocket`: `server`, and `client`, which is bare `websockets` or a node."""

@@ -520,7 +520,7 @@ def test_step_cost_at_the_limits_is_proportional_to_step_size() -> None:
     The largest steps: an event for the maximum number of webhooks, and removing 500 of them while the event store is
     full.
 
-    For timings, run `python benchmarks/webhooks.py`.
+    For timings, run `python -m benchmarks.webhooks`.
     """
     names = numbered(events.FANOUT_MAX)
     full, small = cluster_with(*names[:500], checked=False), cluster_with(*names[:500], checked=False)

@@ -1,7 +1,7 @@
 """
 Compares the engine with plain PySyncObj and with raw disk writes on the same machine.
 
-    python benchmarks/engine.py [--rounds 3] [--only NAME ...] [--resources 100000]    (with pydrm installed)
+    python -m benchmarks.engine [--rounds 3] [--only NAME ...] [--resources 100000]    (with pydrm installed)
 
     latency    one small command at a time, from the leader and from a follower
     commands   many concurrent small commands
@@ -28,9 +28,9 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
-from engine import baseline, child, figures
-from engine.cluster import CHILD
-from engine.testbed import Testbed
+from benchmarks.engine import baseline, child, figures
+from benchmarks.engine.cluster import CHILD
+from benchmarks.engine.testbed import Testbed
 
 FIGURES: dict[str, Callable[[Testbed], None]] = {
     "latency": figures.latency,

@@ -1,7 +1,7 @@
 """
 Compares a websocket resource with a bare `websockets` connection that has the same options.
 
-    python benchmarks/websocket.py [--rounds 3] [--only NAME ...]    (with pydrm installed)
+    python -m benchmarks.websocket [--rounds 3] [--only NAME ...]    (with pydrm installed)
 
     memory      resident memory for each idle connection
     cpu         the client's CPU time per message of 100 bytes, including the callback
@@ -31,7 +31,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 
-from websocket import client, server
+from benchmarks.websocket import client, server
 
 CHILD = "--child"
 KINDS = {"bare": "websockets", "managed": "pydrm", "fast": "pydrm, picows"}
@@ -46,7 +46,10 @@ class Process:
 
     def __init__(self, *arguments: str) -> None:
         self._process = subprocess.Popen(
-            [sys.executable, __file__, CHILD, *arguments], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+            [sys.executable, "-m", "benchmarks.websocket", CHILD, *arguments],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
         )
 
     def stop_on_exit(self, other: Process) -> None:
