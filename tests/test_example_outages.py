@@ -19,7 +19,7 @@ from websockets.asyncio.server import serve
 from examples import events, exchange, first_manager, lines, nightly, ticker
 from pydrm import Resource, ResourceManager
 from pydrm.testing.ports import Ports
-from tests.test_examples import client_library
+from tests.libraries import client_library
 from tests.virtual_time import VirtualHost, VirtualTime
 
 OUTAGE_S = 150

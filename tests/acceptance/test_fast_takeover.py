@@ -25,7 +25,7 @@ from pydrm.testing.processes import ProcessCluster
 from pydrm.testing.witness import Witness
 from tests.acceptance.forks import CODE_AFTER_IMPORTS
 from tests.acceptance.scenario import LEASE_TTL_S, LONG_TTL_S, Scenario, with_app
-from tests.acceptance.test_tls import SecuredCluster
+from tests.acceptance.secured_cluster import SecuredCluster
 from tests.certificates import Certificates
 from tests.namespaces import Namespace
 from tests.waiting import PATIENCE_S, wait_until

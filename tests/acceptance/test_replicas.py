@@ -26,7 +26,7 @@ from pydrm.testing.witness import Witness
 from tests.acceptance import name_server
 from tests.acceptance.forks import CODE_AFTER_IMPORTS
 from tests.acceptance.scenario import LONG_TTL_S, ROOT
-from tests.acceptance.test_workers import PRELOADED, Server
+from tests.acceptance.web_server import PRELOADED, Server
 from tests.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs more loopback addresses than 127.0.0.1")

@@ -9,28 +9,16 @@ import time
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Any
 
 from pydrm.cli.authority import Authority, KeyPair
 from pydrm.testing.node_process import NodeProcess, run_cli
 from pydrm.testing.processes import ProcessCluster
 from pydrm.testing.witness import Witness
 from tests.acceptance.scenario import LEASE_TTL_S, Scenario
+from tests.acceptance.secured_cluster import SecuredCluster
 from tests.waiting import PATIENCE_S, wait_until
 
 DAY = timedelta(days=1)
-
-
-class SecuredCluster(ProcessCluster):
-    """Each node's configuration file names its certificate, in one directory for all."""
-
-    def __init__(self, *arguments: Any, certificates: Path, **options: Any) -> None:
-        self.certificates = certificates
-        super().__init__(*arguments, **options)
-
-    def settings(self, name: str) -> dict[str, Any]:
-        files = {"tls_cert": f"{name}.pem", "tls_key": f"{name}.key", "tls_ca": "ca.pem"}
-        return super().settings(name) | {field: str(self.certificates / file) for field, file in files.items()}
 
 
 @contextlib.contextmanager

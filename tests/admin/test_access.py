@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import http.client
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -18,6 +16,7 @@ from pydrm.cli.main import main
 from pydrm.config import Config
 from pydrm.testing.ports import Ports
 from tests.admin.fake_manager import FakeManager
+from tests.admin.requests import status_of
 from tests.certificates import Certificates
 from tests.cli.served import served
 
@@ -26,13 +25,6 @@ def token_file(directory: Path, *tokens: str) -> Path:
     path = directory / "tokens"
     path.write_text("".join(f"{token}\n" for token in tokens))
     return path
-
-
-def status_of(url: str, token: str, path: str) -> int:
-    connection = http.client.HTTPConnection(url.removeprefix("http://"), timeout=10)
-    with contextlib.closing(connection):
-        connection.request("GET", path, headers={"Host": "orders-0:8001", "Authorization": f"Bearer {token}"})
-        return connection.getresponse().status
 
 
 @pytest.fixture

@@ -4,7 +4,6 @@ import asyncio
 import json
 import os
 import socket
-from collections.abc import Awaitable, Callable
 from typing import Any
 
 import aiohttp
@@ -16,31 +15,11 @@ from pydrm.admin.guards import BODY_BYTES_MAX
 from pydrm.core.state.records.resource import Resource
 from pydrm.errors import ConfigurationError, Unavailable
 from tests.admin.fake_manager import FakeManager, failing, minority
-from tests.system.test_forks import in_child
+from tests.admin.requests import Ask, served
+from tests.system.child import in_child
 
 R1 = {"id": "r1", "kind": "websocket", "url": "ws://127.0.0.1:9000/"}
 R2 = {"id": "r2", "kind": "websocket", "url": "ws://127.0.0.1:9000/"}
-
-Ask = Callable[..., Awaitable[tuple[int, Any]]]
-
-
-def served(manager: FakeManager, talk: Callable[[Ask], Awaitable[None]]) -> None:
-    """
-    Serve *manager* while *talk* runs. *talk* gets a function that sends a request, and returns (status, decoded
-    answer).
-    """
-
-    async def main() -> None:
-        async with AdminServer(manager, "127.0.0.1:0") as server, aiohttp.ClientSession(server.url) as session:
-
-            async def ask(method: str, path: str, **options: Any) -> tuple[int, Any]:
-                async with session.request(method, path, **options) as response:
-                    assert response.content_type == "application/json"
-                    return response.status, await response.json()
-
-            await talk(ask)
-
-    asyncio.run(main())
 
 
 def test_status_nodes_and_resources_come_from_the_manager_unchanged() -> None:

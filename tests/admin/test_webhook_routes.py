@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.admin.fake_manager import FakeManager
-from tests.admin.test_server import Ask, served
+from tests.admin.requests import Ask, served
 
 
 def test_failed_deliveries_are_listed_for_all_webhooks_or_one() -> None:

@@ -16,7 +16,7 @@ from pydrm.engine.links import rpc
 from pydrm.engine.requests.proposals import Proposals
 from pydrm.engine.requests.submitter import Batches
 from pydrm.errors import Unavailable
-from tests.engine.links.test_rpc import Wires
+from tests.engine.links.wires import Wires
 from tests.real_kinds.cluster import with_cluster
 
 LARGE = bytes(1024 * 1024)

@@ -11,7 +11,7 @@ import pytest
 from opentelemetry import trace
 
 from pydrm import Websocket
-from tests.docs.test_recipes import Server, recipe
+from tests.docs.recipes import Server, recipe
 from tests.waiting import until
 
 

@@ -16,9 +16,9 @@ from aiohttp import web
 
 from pydrm import Message, Permanent, Unavailable, Websocket
 from tests.docs.pages import blocks
-from tests.docs.test_recipes import recipe
+from tests.docs.recipes import recipe
+from tests.handlers.webhook.deliveries import SECRET, delivered, hook, run, verified
 from tests.handlers.webhook.receiver import Receiver
-from tests.handlers.webhook.test_kind import SECRET, delivered, hook, run, verified
 from tests.waiting import until
 
 

@@ -10,7 +10,7 @@ from pydrm.core.state.records.failures import Fault, Origin
 from pydrm.handlers.http_stream.kind import HttpStreamKind
 from pydrm.handlers.websocket.kind import WebsocketKind
 from pydrm.testing.held import Held
-from tests.handlers.blocking.test_blocking_callbacks import feed
+from tests.handlers.blocking.feed import feed
 from tests.waiting import until
 
 

@@ -14,7 +14,7 @@ import pytest
 
 from pydrm import ClusterRefused, ConfigurationError, Hold, Message, Resource, ResourceManager, Unavailable
 from pydrm.manager.dispatch import seconds_of
-from tests.system.test_forks import in_child
+from tests.system.child import in_child
 from tests.waiting import PATIENCE_S
 
 

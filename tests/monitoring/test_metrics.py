@@ -5,41 +5,15 @@ The metrics of a node, as Prometheus gets them.
 from __future__ import annotations
 
 import asyncio
-import shutil
 import subprocess
-from collections.abc import Callable
 from itertools import cycle
 from pathlib import Path
 
-import pytest
 from prometheus_client import CollectorRegistry
-from prometheus_client.parser import text_string_to_metric_families
 
 from pydrm import Hold, HttpPoll, Message, Resource, ResourceManager, Temporary
 from pydrm.monitoring.instruments import OTHERS, Histogram, Tally
-
-PATIENCE_S = 30
-
-
-def values(text: str) -> dict[str, float]:
-    """Return the values of the metrics in *text*, by name and labels."""
-    samples = [sample for family in text_string_to_metric_families(text) for sample in family.samples]
-    return {" ".join([sample.name, *sample.labels.values()]): sample.value for sample in samples}
-
-
-def promtool() -> str:
-    """Return the path of Prometheus' own checker; skip the test where it is missing."""
-    found = shutil.which("promtool")
-    if found is None:
-        pytest.skip("promtool is not installed (apt-get install prometheus)")
-    return found
-
-
-async def read_until(drm: ResourceManager, good: Callable[[dict[str, float]], bool]) -> dict[str, float]:
-    async with asyncio.timeout(PATIENCE_S):
-        while not good(read := values((await drm.probes().answer("/metrics")).body)):
-            await asyncio.sleep(0.05)
-        return read
+from tests.monitoring.scraping import promtool, read_until, values
 
 
 def test_node_exports_resource_and_health_metrics():

@@ -22,10 +22,8 @@ from starlette.routing import Mount
 from pydrm import DiskFailed, InvalidResource, Resource, ResourceManager
 from pydrm.monitoring.probes import Health, Probes
 from pydrm.testing.ports import Ports
-from tests.manager.web.test_lifespan import server_signals, until
 from tests.small_disk import run_on_small_disk
-
-__all__ = ["server_signals"]
+from tests.waiting import until
 
 PATIENCE_S = 30
 

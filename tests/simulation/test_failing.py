@@ -12,7 +12,7 @@ import yaml
 
 from pydrm import Resource, Temporary
 from pydrm.testing.simulation import SimulatedCluster
-from tests.monitoring.test_metrics import promtool
+from tests.monitoring.scraping import promtool
 from tests.simulation.customers import Customers, Fault
 
 ALERTS = Path(__file__).parents[2] / "examples" / "monitoring" / "alerts.yaml"

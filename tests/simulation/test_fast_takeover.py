@@ -13,28 +13,14 @@ from pydrm.agent.pacing.opens import Opens
 from pydrm.agent.reports.reporter import TAKEOVER_DEFER_S
 from pydrm.testing.simulation import SimulatedCluster
 from pydrm.testing.simulation.replicas import SimulatedReplicas
-from tests.simulation.build import CLUSTERS, TTL_S, leader
+from tests.simulation.build import TTL_S, leader
+from tests.simulation.fast_takeover import RESOURCES, filled, held
 
-RESOURCES = 12
 SOON_S = 0.05
 
 
 def holding(*, nodes: int = 3, workers: int = 0, seed: int = 1) -> SimulatedCluster:
     return filled(SimulatedCluster(seed, nodes=nodes, workers=workers, lease_ttl=TTL_S, fast_takeover=True))
-
-
-def filled(cluster: SimulatedCluster, after_s: float = 2.0) -> SimulatedCluster:
-    CLUSTERS.append(cluster)
-    cluster.run(after_s)
-    for number in range(RESOURCES):
-        cluster.add(Resource(f"r{number}", kind="held"), via=next(iter(cluster.nodes)))
-    cluster.run(1.0)
-    assert held(cluster) == RESOURCES
-    return cluster
-
-
-def held(cluster: SimulatedCluster) -> int:
-    return len(cluster.third_party.held())
 
 
 def follower(cluster: SimulatedCluster) -> str:

@@ -8,7 +8,7 @@ from pydrm import Resource, Temporary
 from pydrm.agent.handles.handle import Handle
 from pydrm.system.file_limit import NEAR_LIMIT, file_limit
 from pydrm.testing.simulation import SimulatedCluster
-from tests.simulation.test_outbound import details
+from tests.simulation.rows import details
 
 FILES = 22
 

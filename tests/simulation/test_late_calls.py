@@ -6,8 +6,8 @@ import pytest
 
 from pydrm.core.state.records.nodes import NodeState
 from tests.simulation.build import TTL_S, holding, leader
-from tests.simulation.test_replicas import start_ready, until
-from tests.simulation.test_replicas_healing import deployed
+from tests.simulation.deployments import deployed
+from tests.simulation.replicas import start_ready, until
 
 DEPLOYMENTS = {
     "named voters": lambda: holding(6),

@@ -16,7 +16,7 @@ from pydrm.testing.simulation import SimulatedCluster
 from pydrm.testing.simulation.faults import live
 from pydrm.testing.simulation.host import SimHost
 from tests.simulation.build import CLUSTERS, holding, loads
-from tests.simulation.test_webhooks import holder
+from tests.simulation.rows import details, holder
 
 
 def quiet(resources: int) -> SimulatedCluster:
@@ -32,12 +32,6 @@ def quiet(resources: int) -> SimulatedCluster:
 
 def closed_at(cluster: SimulatedCluster, *names: str) -> list[str]:
     return [line for line in cluster.trace if any(f" {name} closes " in line for name in names)]
-
-
-def details(cluster: SimulatedCluster) -> dict[str, str]:
-    manager = cluster.nodes["a"].manager
-    assert manager is not None
-    return {row["node"]: row["detail"] for row in manager.status()["nodes"] if row["detail"]}
 
 
 @pytest.mark.parametrize("drops", [False, True])

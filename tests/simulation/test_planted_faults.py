@@ -19,19 +19,19 @@ from pydrm.engine.raft.raft import Raft
 from pydrm.engine.raft.syncobj import Core
 from pydrm.engine.raft.voter_changes import VoterChanges
 from pydrm.testing.simulation import SimulatedCluster
-from tests.engine.raft.test_lagging import (
-    ever_led,
-    grown_to_five_and_two_are_back,
-    offered_what_it_must_not_commit,
-    offered_what_its_log_goes_beyond,
-    restarted_after_a_snapshot_in_the_middle_of_its_log,
-)
-from tests.engine.raft.test_raft import (
+from tests.engine.raft.schedules import (
     _small_messages,  # noqa: F401 (pytest finds the fixture by its name)
     after_a_long_separation,
     answered_by_the_past,
     applied,
     resent_in_part,
+)
+from tests.engine.raft.snapshot_schedules import (
+    ever_led,
+    grown_to_five_and_two_are_back,
+    offered_what_it_must_not_commit,
+    offered_what_its_log_goes_beyond,
+    restarted_after_a_snapshot_in_the_middle_of_its_log,
 )
 from tests.simulation.plants import request_ids_restart
 

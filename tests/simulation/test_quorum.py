@@ -10,7 +10,7 @@ from pydrm import ResourceManager
 from pydrm.engine.disk.slow_disk import SlowDisk
 from pydrm.monitoring.prometheus import exposed
 from pydrm.testing.simulation import SimulatedCluster
-from tests.monitoring.test_metrics import values
+from tests.monitoring.scraping import values
 from tests.simulation.build import TTL_S, holding, leader
 
 

@@ -15,8 +15,8 @@ from pydrm.engine.discovery.probe_results import ProbeResults
 from pydrm.engine.links.frames import ReplicaStatus
 from pydrm.manager.lifecycle.node import PROGRESS_S
 from pydrm.testing.simulation.replicas import SimulatedReplicas
-from tests.simulation.test_fast_takeover import RESOURCES, filled, held
-from tests.simulation.test_replicas import (
+from tests.simulation.fast_takeover import RESOURCES, filled, held
+from tests.simulation.replicas import (
     followers,
     formed,
     outcome,

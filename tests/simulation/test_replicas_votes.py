@@ -12,8 +12,8 @@ from pydrm.testing.simulation.disk import SimDisk
 from pydrm.testing.simulation.replicas import SimulatedReplicas
 from tests.simulation import plants
 from tests.simulation.build import CLUSTERS
-from tests.simulation.test_replicas import all_held, followers, outcome, status, until
-from tests.simulation.test_replicas_healing import LOST, aged, assert_healed, deployed
+from tests.simulation.deployments import LOST, aged, assert_healed, deployed
+from tests.simulation.replicas import all_held, followers, outcome, status, until
 
 NEVER_S = 10_000.0
 

@@ -12,7 +12,7 @@ from pydrm.core.decide.placement import placement
 from pydrm.manager.lifecycle.handover import Handover
 from pydrm.testing.simulation import SimulatedCluster
 from tests.simulation.build import CLUSTERS, holding, loads
-from tests.simulation.test_webhooks import holder
+from tests.simulation.rows import holder
 
 
 def failing_until_now(quarantine: float = 2.0) -> SimulatedCluster:

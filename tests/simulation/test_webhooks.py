@@ -14,6 +14,7 @@ from pydrm.core.state.records.events import DeliveryState
 from pydrm.testing.simulation import SimulatedCluster
 from pydrm.testing.simulation.faults import live
 from tests.simulation.build import CLUSTERS, TTL_S
+from tests.simulation.rows import holder
 
 POINTS = [
     "before the claim",
@@ -32,14 +33,6 @@ def subscribed(*, once: bool, ordered: bool = False, seed: int = 1) -> Simulated
     cluster.add(cluster.webhook("hook", once=once, ordered=ordered), via="a")
     cluster.run(1.0)
     return cluster
-
-
-def holder(cluster: SimulatedCluster) -> str:
-    state = cluster.nodes["a"].state or cluster.nodes["b"].state
-    assert state is not None
-    claim = state.assignments["hook", 0].holder
-    assert claim is not None
-    return claim.node
 
 
 def crash_at(cluster: SimulatedCluster, name: str, point: str) -> None:

@@ -13,30 +13,11 @@ from pydrm.core.commands.handles import HandleRef
 from pydrm.core.commands.resources import AddResources
 from pydrm.core.state.records.definitions import Definition
 from pydrm.engine import definition_of
-from pydrm.handlers.fields.reader import FieldReader
 from pydrm.sources.diff import Comparison, compare
 from pydrm.sources.entries import SourceEntries
 from pydrm.sources.formats.reader import list_at
-from pydrm.sources.options import SourceOptions
 from tests.core.build import Cluster, add, cluster, numbered, remove
-
-
-def options(**fields: Any) -> SourceOptions:
-    resource = Resource("feed", kind="source.http", **fields)
-    return SourceOptions.read(FieldReader(resource), poll_s=60.0)
-
-
-def define(resource: Resource) -> Definition:
-    if resource.kind != "idle":
-        raise InvalidResource("no handler", resource=resource.id, field="kind")
-    return definition_of(resource)
-
-
-def read(*entries: object, **fields: Any) -> SourceEntries:
-    made = SourceEntries("feed", options(**fields), define)
-    for entry in entries:
-        made.add(entry)
-    return made
+from tests.sources.entries import options, read
 
 
 def idle(id: str, **fields: Any) -> dict[str, Any]:

@@ -13,7 +13,7 @@ from pydrm.sources import sync
 from pydrm.sources.options import SourceOptions
 from pydrm.testing.simulation import SimulatedCluster
 from pydrm.testing.simulation.listing import STABLE
-from tests.sources.test_sync import entries, fed
+from tests.sources.scripted import entries, fed
 from tests.waiting import until
 
 

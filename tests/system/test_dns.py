@@ -17,7 +17,7 @@ import pytest
 from pydrm.system import dns as names
 from pydrm.system.dns import HANGS_AFTER_S, Address, Resolver, numeric_host, resolve
 from pydrm.testing.ports import Ports
-from tests.system.test_forks import in_child
+from tests.system.child import in_child
 from tests.waiting import PATIENCE_S
 
 

@@ -6,23 +6,11 @@ import os
 import socket
 import subprocess
 import sys
-from collections.abc import Callable
 
 import pytest
 
 from pydrm.system.forks import keep_from_children
-
-
-def in_child(work: Callable[[], None]) -> int:
-    """Run *work* in a forked child; return the child's exit code: 0, or 1 if *work* raised."""
-    pid = os.fork()
-    if pid == 0:
-        try:
-            work()
-        except BaseException:  # noqa: BLE001 (a child of pytest must not go on as pytest)
-            os._exit(1)
-        os._exit(0)
-    return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+from tests.system.child import in_child
 
 
 def test_a_connection_ends_with_the_parent_although_a_child_lives_on():
@@ -61,7 +49,7 @@ def test_the_connection_of_the_parent_works_on_after_a_thousand_forks():
 FORK_OFTEN = """
 import socket
 from pydrm.system.forks import keep_from_children
-from tests.system.test_forks import in_child
+from tests.system.child import in_child
 
 ours, theirs = socket.socketpair()
 keep_from_children(ours.fileno())

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from pydrm.errors import Temporary
-from tests.agent.budgets.test_limiter import Clock, limiter
+from tests.agent.budgets.build import Clock, limiter
 from tests.agent.scripted import API, Provider, in_virtual_time
 
 pytestmark = pytest.mark.pure

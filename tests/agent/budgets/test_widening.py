@@ -12,7 +12,7 @@ from pydrm.agent.budgets.limiter import Gate, Limiter
 from pydrm.agent.budgets.rate_limits import SHARED_MAX_S, has_own_credentials
 from pydrm.agent.budgets.widening import ESCALATED_COOLDOWN_S, SCOPES
 from tests.agent.agent_cluster import Actor, AgentCluster, run_scenario
-from tests.agent.budgets.test_limiter import API, Clock, limiter
+from tests.agent.budgets.build import API, Clock, limiter
 from tests.handlers.http_server import site
 from tests.waiting import until
 

@@ -12,35 +12,8 @@ from pydrm.agent.handles.life_cycle import Phase
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.resource import Resource
 from pydrm.testing.held import Held
-from tests.agent.handles.test_run import forever, in_virtual_time, logged_runs, start
+from tests.agent.handles.handlers import SlowToClose, forever, in_virtual_time, logged_runs, start
 from tests.waiting import until
-
-
-class SlowToClose:
-    """Stays open, and after each cancellation waits for `may_exit`."""
-
-    only_guarded_sockets = True
-
-    def __init__(self):
-        self.runs = self.cancellations = 0
-        self.may_exit = asyncio.Event()
-
-    async def run(self, hold):
-        self.runs += 1
-        hold.ready()
-        try:
-            await asyncio.Event().wait()
-        except asyncio.CancelledError:
-            self.cancellations += 1
-            await self._linger()
-            raise
-
-    async def _linger(self):
-        while not self.may_exit.is_set():
-            try:
-                await self.may_exit.wait()
-            except asyncio.CancelledError:
-                self.cancellations += 1
 
 
 async def opened():

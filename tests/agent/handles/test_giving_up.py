@@ -5,35 +5,18 @@ Resources that one node, or every node, cannot open.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.progress import STABLE_S
 from pydrm.agent.health.stability import RETENTION_S
 from pydrm.agent.leader.quarantines import QuarantineWatch
-from pydrm.core.commands.handles import GiveUp
 from pydrm.core.commands.resources import EndQuarantine
 from pydrm.core.state.changes import Defined, Undefined
 from pydrm.core.state.records.assignments import Condition, Phase
 from pydrm.core.state.records.definitions import Definition, Record, Suspension, SuspensionCause
 from pydrm.errors import ConfigurationError, Elsewhere, Temporary
 from tests.agent.agent_cluster import Actor, AgentCluster, run_scenario, until
-
-
-def no_route() -> Exception:
-    return OSError("no route")
-
-
-def refusing(actor: Actor, error: Callable[[], Exception] = no_route) -> Actor:
-    async def refuse(hold: Hold) -> None:
-        raise error()
-
-    actor.script = refuse
-    return actor
-
-
-def given_up(cluster: AgentCluster) -> list[GiveUp]:
-    return [command for command in cluster.commands if isinstance(command, GiveUp)]
+from tests.agent.handles.handlers import given_up, refusing
 
 
 def test_a_resource_that_one_node_fails_to_open_is_opened_by_another() -> None:

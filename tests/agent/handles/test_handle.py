@@ -17,7 +17,7 @@ from pydrm.core.state.records.resource import Resource
 from pydrm.errors import Temporary
 from pydrm.handlers.custom import FunctionKind
 from pydrm.testing.held import Held
-from tests.agent.handles.test_run import fail_in_task_group, stay_open
+from tests.agent.handles.handlers import fail_in_task_group, stay_open
 from tests.waiting import until
 
 

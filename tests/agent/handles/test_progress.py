@@ -4,24 +4,11 @@ from __future__ import annotations
 
 import ast
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
 import pydrm
-from pydrm.agent.handles.progress import Progress
-from pydrm.monitoring.meters import Meter
-
-
-def opened(open_s, messages, *, has_connection=True):
-    clock, meter = SimpleNamespace(now=lambda: 0.0), Meter()
-    meter.record(0.0, 100)
-    progress = Progress(clock, meter, has_connection, idle_timeout_s=60)
-    progress.run_begins()
-    progress.opened()
-    meter.record(0.0, messages)
-    clock.now = lambda: open_s
-    return progress
+from tests.agent.handles.handlers import opened
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ import pytest
 
 from pydrm.agent.handles.kind import HandlerOptions, Kinds
 from tests.agent.agent_cluster import AgentCluster, until
-from tests.agent.handles.test_run import forever, in_virtual_time, logged_runs
+from tests.agent.handles.handlers import forever, in_virtual_time, logged_runs
 
 
 async def start_near_expiry(script, **attributes):

@@ -7,7 +7,7 @@ import pytest
 from pydrm.agent.handles.work_record import MESSAGE_FAILURE_S, WorkRecord
 from pydrm.core.commands.handles import Streak
 from pydrm.core.state.records.failures import Failing, Fault, Origin, Scope
-from tests.agent.handles.test_progress import opened
+from tests.agent.handles.handlers import opened
 
 THEIRS, OURS = Fault(Origin.THIRD_PARTY, "rejected"), Fault(Origin.APP, "internal error")
 TIMEOUT = Fault(Origin.UNKNOWN, "timeout")

@@ -7,7 +7,7 @@ import asyncio
 from pydrm.agent.reports.report_queue import PACE_S
 from pydrm.core.state.records.assignments import Condition
 from tests.agent.agent_cluster import Actor, AgentCluster, run_scenario, until
-from tests.agent.handles.test_giving_up import given_up, refusing
+from tests.agent.handles.handlers import given_up, refusing
 
 IDS = [f"r{number}" for number in range(60)]
 

@@ -14,7 +14,6 @@ from pydrm.core.commands.resources import AddResources, PauseResources, Place
 from pydrm.core.commands.settings import RaiseProtocol
 from pydrm.core.decide.placement.candidates import Candidates
 from pydrm.core.decide.placement.placement import unfinished
-from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.core.sections import Section
 from pydrm.core.snapshot import take
 from pydrm.core.state.indexes.assignments import AntiAffinity, ResourceClass
@@ -22,22 +21,8 @@ from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.records.resource import Resource
 from pydrm.core.state.responses import Done, Reason
 from tests.core.build import Cluster, begun, calls, numbered, rejected, through_bytes
-from tests.core.timed_cluster import TimedCluster, timed_cluster
-
-KINDS = ("mqtt", "websocket")
-
-
-def describe(built: TimedCluster, *names: str, **capabilities: object) -> None:
-    """Have nodes report their capabilities; by default both kinds, the callback "trades" and no labels."""
-    for name in names:
-        given = {"kinds": KINDS, "callbacks": ("trades",)} | capabilities
-        assert isinstance(built.do(Describe(name, built.incarnation(name), **given)), Done)
-
-
-def add(built: TimedCluster, *ids: str, kind: str = "websocket", weight: int = 1, **fields: object) -> None:
-    resources = (Resource(id, kind=kind, weight=weight, **fields) for id in ids)
-    assert isinstance(built.do(AddResources(tuple(map(definition_of, resources)))), Done)
-
+from tests.core.decide.capabilities import KINDS, add, describe, upgraded
+from tests.core.timed_cluster import timed_cluster
 
 # --- kinds and callbacks ---------------------------------------------------------------------------------------------
 
@@ -291,15 +276,6 @@ def test_older_nodes_ignore_capabilities():
 
 
 # --- a cluster that was upgraded -------------------------------------------------------------------------------------
-
-
-def upgraded(*names: str) -> TimedCluster:
-    """Nodes of the first release have run, and an app used a field `requires` for its own purposes."""
-    built = timed_cluster(len(names), protocol=1)
-    add(built, "r", requires={"plan": "gold"})
-    built.restart("a")
-    assert built.do(RaiseProtocol(PROTOCOL)) == Done()
-    return built
 
 
 def test_upgrade_moves_no_resource_with_a_preexisting_requires_field():

@@ -20,8 +20,8 @@ from pydrm.core.state.records.failures import Fault, Scope
 from pydrm.core.state.responses import Done, Reason, Rejected
 from pydrm.manager.views.event_store import event_store_of
 from tests.core.build import Cluster, add, calls, numbered, rejected, through_bytes
-from tests.core.decide.handles.test_failing import report
-from tests.core.decide.test_event_store import claim, publish, settle, subscribe
+from tests.core.decide.events import claim, publish, settle, subscribe
+from tests.core.decide.handles.streaks import report
 from tests.core.timed_cluster import timed_cluster
 
 

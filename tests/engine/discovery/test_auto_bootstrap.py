@@ -18,8 +18,7 @@ from pydrm.engine.discovery.auto_bootstrap import AutoBootstrap, check_port
 from pydrm.engine.discovery.pods import Pod, Port, Role
 from pydrm.engine.discovery.probe_results import ProbeResults
 from pydrm.engine.links.frames import ClusterSpec, ReplicaStatus
-from tests.engine.discovery.test_bootstrap import results_of
-from tests.engine.discovery.test_pods import at, member, new, pod
+from tests.engine.discovery.pods import at, member, new, pod, results_of
 from tests.engine.loops import on_a_loop
 from tests.waiting import PATIENCE_S
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
@@ -12,15 +11,9 @@ from msgspec.structs import replace
 from pydrm.engine.discovery import bootstrap
 from pydrm.engine.discovery.probe_results import ProbeResults
 from pydrm.engine.links.frames import ClusterSpec, ReplicaStatus
-from pydrm.engine.links.prober import SILENT
 from pydrm.errors import ClusterRefused
-from tests.engine.discovery.test_pods import at, member, new
+from tests.engine.discovery.pods import at, member, new, results_of
 from tests.engine.loops import on_a_loop
-
-
-def results_of(*replicas: ReplicaStatus, silent: Collection[str] = ()) -> ProbeResults:
-    found = {one.address: one for one in replicas}
-    return ProbeResults((*found, *silent), found, dict.fromkeys(silent, SILENT))
 
 
 def test_init_needs_a_replica_that_can_vote():

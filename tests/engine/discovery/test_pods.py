@@ -3,33 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
-from pydrm.core.state.records.settings import Voter
 from pydrm.engine.discovery.pods import DiscardState, Found, Pod, Port, Role, Wait, decide, expected, replica_workloads
 from pydrm.engine.discovery.probe_results import ProbeResults
 from pydrm.engine.links.frames import ReplicaStatus
-
-
-def at(number: int) -> str:
-    return f"10.0.0.{number}:7001"
-
-
-def pod(number: int, *, has_started: bool = True, is_running: bool = True, **fields: Any) -> Pod:
-    fields = {"workload": f"w{number}", "node_prefix": f"p{number}-", **fields}
-    return Pod(f"p{number}", f"uid{number}", (f"10.0.0.{number}",), has_started, is_running, **fields)
-
-
-def new(number: int, **fields: Any) -> ReplicaStatus:
-    return ReplicaStatus("orders", f"r{number}", f"id{number}", "voter", at(number), **fields)
-
-
-def member(number: int, *, voters: Collection[int] = (1, 8, 9), **fields: Any) -> ReplicaStatus:
-    listed = tuple(Voter(f"r{one}", f"id{one}", at(one)) for one in voters)
-    return new(number, **{"cluster_id": "old", "voters": listed, "revision": 1, **fields})
+from tests.engine.discovery.pods import at, member, new, pod
 
 
 def step(pods: list[Pod], *replicas: ReplicaStatus, refusing: Collection[str] = ()) -> Wait | DiscardState | Found:

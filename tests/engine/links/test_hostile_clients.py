@@ -34,8 +34,8 @@ from pydrm.errors import DrmError
 from pydrm.testing.ports import Ports
 from tests.certificates import Certificates
 from tests.engine.loops import on_a_loop
+from tests.engine.member import Member, add
 from tests.engine.raw_peers import Addresses, hello
-from tests.engine.test_engine import Member, add
 from tests.waiting import PATIENCE_S, until
 
 # The node's own deadline is 2 s; the machine may be slow.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pydrm.engine.disk.entries import REGULAR
 from pydrm.engine.links.frames import Forward, NextIndex, TimeoutNow
-from tests.engine.raft.test_raft import deliver, last_index, led_by_a, tick
+from tests.engine.raft.schedules import deliver, last_index, led_by_a, tick
 from tests.engine.raft_world import World
 
 

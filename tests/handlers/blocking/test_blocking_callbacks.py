@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import threading
 from collections import defaultdict
-from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
-from websockets.asyncio.server import ServerConnection, serve
 
 from pydrm import BlockingHold, BlockingMessage, ConfigurationError, Fenced, Message, Resource, ResourceManager
 from pydrm.handlers.blocking import functions
@@ -19,25 +16,9 @@ from pydrm.handlers.delivery.callbacks import call
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.http.connect_hook import Connect, ConnectHooks
 from pydrm.testing.recorded import RecordedHold
+from tests.handlers.blocking.feed import feed
 from tests.handlers.http_server import site
 from tests.waiting import until
-
-
-@contextlib.asynccontextmanager
-async def feed(replies: list[Any] | None = None) -> AsyncIterator[str]:
-    """Serve a websocket that sends "0" to "4", and records its Authorization header and what it receives."""
-
-    async def send_five(connection: ServerConnection) -> None:
-        seen = [] if replies is None else replies
-        seen.append(connection.request and connection.request.headers.get("Authorization"))
-        for number in range(5):
-            await connection.send(str(number))
-        with contextlib.suppress(Exception):
-            async for reply in connection:
-                seen.append(reply)
-
-    async with serve(send_five, "127.0.0.1", 0) as server:
-        yield f"ws://127.0.0.1:{next(iter(server.sockets)).getsockname()[1]}"
 
 
 def manager(**settings: Any) -> ResourceManager:

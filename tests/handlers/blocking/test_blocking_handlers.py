@@ -4,29 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
-import random
 import socket
 import sys
 import threading
-from collections.abc import Callable
 from typing import Any
 
 import pytest
 
-from pydrm import BlockingHold, Fenced, Permanent, Resource, Temporary
-from pydrm.core.codec import decode_checkpoint, encode_checkpoint
+from pydrm import BlockingHold, Fenced, Permanent, Temporary
+from pydrm.core.codec import decode_checkpoint
 from pydrm.core.state.records.assignments import Condition
-from pydrm.handlers.custom import kind_of
-from pydrm.system.clock import SystemClock
-from pydrm.testing.held import Held, until
+from pydrm.testing.held import until
+from tests.handlers.blocking.holds import held
 from tests.waiting import PATIENCE_S
 
 TENANT: contextvars.ContextVar[str] = contextvars.ContextVar("tenant")
-
-
-def held(handler: Callable[[Any], object], *, saves: bool = True, **options: Any) -> Held:
-    kind = kind_of("sdk", handler, clock=SystemClock(), random=random.Random(1), **options)
-    return Held(kind, Resource("feed", kind="sdk"), checkpoint=encode_checkpoint(4), saves=saves)
 
 
 def test_handler_runs_in_a_daemon_thread_and_saves_its_last_position() -> None:

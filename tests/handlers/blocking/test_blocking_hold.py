@@ -13,7 +13,7 @@ import pytest
 from pydrm import BlockingHold, Hold
 from pydrm.handlers.blocking.hold import _warn_of_hidden_member
 from pydrm.testing.held import until
-from tests.handlers.blocking.test_blocking_handlers import held
+from tests.handlers.blocking.holds import held
 
 ATTRIBUTES = re.findall(r"^ {4}(\w+): ", inspect.getdoc(Hold).partition("Attributes:")[2], re.MULTILINE)
 DOCUMENTED = ATTRIBUTES + [

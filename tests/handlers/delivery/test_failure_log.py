@@ -11,7 +11,7 @@ from pydrm.agent.handles.bugs import LOG_INTERVAL_S
 from pydrm.handlers.delivery.callbacks import CallbackFailed, call
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.failure_log import QUIET_S
-from tests.agent.handles.test_run import in_virtual_time, start
+from tests.agent.handles.handlers import in_virtual_time, start
 from tests.handlers.delivery.feed import Feed
 from tests.real_kinds.cluster import with_cluster
 

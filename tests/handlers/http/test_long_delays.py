@@ -7,8 +7,8 @@ import pytest
 from aiohttp import web
 
 from benchmarks.outage import cluster
-from tests.handlers.http.test_rate_limits import KINDS, resource
-from tests.handlers.test_partial_failures import run
+from tests.handlers.http.kinds import KINDS, resource
+from tests.handlers.virtual_node import run
 from tests.virtual_time import VirtualTime
 
 

@@ -14,7 +14,7 @@ from pydrm.handlers.http.conditional import url_digest
 from pydrm.handlers.http.redirects import Request, follow_redirects, redirected
 from pydrm.handlers.http.response import HttpResponse, RequestFailed
 from pydrm.testing.held import Held
-from tests.handlers.http_poll.test_kind import Inbox
+from tests.handlers.http_poll.inbox import Inbox
 from tests.handlers.http_server import says, site
 from tests.waiting import until
 

@@ -6,7 +6,7 @@ import pytest
 from aiohttp import web
 
 from pydrm import HttpPoll, HttpStream, Permanent, Temporary, Websocket
-from tests.handlers.test_partial_failures import run
+from tests.handlers.virtual_node import run
 
 KINDS = {
     "poll": lambda url: HttpPoll("r", url=url, interval=60, on_request="token"),

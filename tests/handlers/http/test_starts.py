@@ -12,8 +12,8 @@ from aiohttp import web
 from pydrm import HttpPoll, Resource, Webhook
 from pydrm.handlers.http.client import HttpClient
 from pydrm.handlers.http.starts import STARTS_MAX, Starts
-from tests.handlers.test_partial_failures import run
-from tests.handlers.webhook.test_kind import SECRET, dead, deliveries
+from tests.handlers.virtual_node import run
+from tests.handlers.webhook.deliveries import SECRET, dead, deliveries
 
 MANY = 6 * STARTS_MAX
 

@@ -8,7 +8,7 @@ import pytest
 from aiohttp import web
 
 from pydrm import HttpPoll, HttpSource, Permanent, Temporary
-from tests.handlers.test_partial_failures import run
+from tests.handlers.virtual_node import run
 
 FEED = {"interval": 0.1, "decode": "json", "on_change": "store", "next_request": "next"}
 DELAY = {"Retry-After": "600"}

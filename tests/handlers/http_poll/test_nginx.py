@@ -9,7 +9,7 @@ from pathlib import Path
 
 from pydrm.core.state.records.resource import Resource
 from pydrm.testing.held import Held
-from tests.handlers.http_poll.test_kind import Inbox, run_scenario
+from tests.handlers.http_poll.inbox import Inbox, run_scenario
 from tests.servers import nginx
 from tests.waiting import until
 

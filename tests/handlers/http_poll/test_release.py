@@ -10,7 +10,7 @@ from aiohttp import web
 
 from pydrm import Temporary
 from pydrm.testing.held import Held
-from tests.handlers.http_poll.test_kind import Inbox, noted, resource
+from tests.handlers.http_poll.inbox import Inbox, noted, resource
 from tests.handlers.http_server import site
 from tests.waiting import until
 

@@ -13,7 +13,7 @@ from pydrm.errors import InvalidResource
 from pydrm.handlers.fields.reader import FieldReader
 from pydrm.handlers.http_poll.plan import FIELDS, PollPlan
 from pydrm.testing.held import Held
-from tests.handlers.http_poll.test_kind import Inbox, resource
+from tests.handlers.http_poll.inbox import Inbox, resource
 from tests.handlers.http_server import says, site
 from tests.waiting import until
 

@@ -17,7 +17,7 @@ from pydrm.core.state.records.requirements import BUILT_IN_MARKERS, Requirements
 from pydrm.handlers.built_in import shadowed
 from pydrm.testing.ports import Ports
 from tests.core.build import numbered, through_bytes
-from tests.core.decide.test_capabilities import add, describe, upgraded
+from tests.core.decide.capabilities import add, describe, upgraded
 from tests.core.timed_cluster import timed_cluster
 from tests.waiting import PATIENCE_S, until
 

@@ -22,7 +22,7 @@ from pydrm.handlers.redis.server import RedisAddress
 from pydrm.handlers.websocket.kind import WebsocketKind
 from pydrm.testing import held as held_module
 from pydrm.testing.held import Held, until
-from tests.handlers.net.test_unsent import Deaf, RunScenario, run_scenario  # noqa: F401 (a fixture)
+from tests.handlers.net.deaf_server import Deaf, RunScenario
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="fast takeover needs Linux")
 
@@ -65,7 +65,7 @@ def respond_and_finish(server: Deaf, response: bytes) -> str:
 
 @pytest.mark.usefixtures("each_transport")
 @pytest.mark.parametrize("closer", ["client", "server"])
-def test_websocket_is_reset_at_exit(server: Deaf, run_scenario: RunScenario, closer: str) -> None:  # noqa: F811
+def test_websocket_is_reset_at_exit(server: Deaf, run_scenario: RunScenario, closer: str) -> None:
     async def scenario() -> None:
         held = Held(WebsocketKind(Callbacks()), Resource("r1", kind="websocket", url=server.url("ws")))
         await asyncio.to_thread(server.accept, websocket=True)
@@ -85,7 +85,7 @@ def test_websocket_is_reset_at_exit(server: Deaf, run_scenario: RunScenario, clo
 
 
 @pytest.mark.parametrize("rest", [b"\r\nuntil the end", b"Content-Length: 0\r\n\r\n"], ids=["unframed", "kept alive"])
-def test_http_connection_is_reset_at_exit(server: Deaf, run_scenario: RunScenario, rest: bytes) -> None:  # noqa: F811
+def test_http_connection_is_reset_at_exit(server: Deaf, run_scenario: RunScenario, rest: bytes) -> None:
     async def scenario() -> None:
         held, client = Held(Idle(), Resource("r1", kind="idle")), HttpClient()
         await held.until_open()
@@ -103,7 +103,7 @@ def test_http_connection_is_reset_at_exit(server: Deaf, run_scenario: RunScenari
     run_scenario(scenario)
 
 
-def test_redis_connection_is_reset_at_exit(server: Deaf, run_scenario: RunScenario) -> None:  # noqa: F811
+def test_redis_connection_is_reset_at_exit(server: Deaf, run_scenario: RunScenario) -> None:
     async def scenario() -> None:
         held = Held(Idle(), Resource("r1", kind="idle"))
         await held.until_open()

@@ -7,18 +7,14 @@ The third party stops reading until the connection is force-closed. Then it gets
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import fcntl
 import select
 import socket
 import ssl
 import sys
-import termios
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from websockets.server import ServerProtocol
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.lease.fence import Fence
@@ -30,53 +26,13 @@ from pydrm.handlers.http.response import RequestFailed
 from pydrm.handlers.net.abort import abort
 from pydrm.handlers.websocket.kind import WebsocketKind
 from pydrm.testing.held import Held
+from tests.handlers.net.deaf_server import Deaf, RunScenario
 from tests.handlers.self_signed import SelfSigned
 from tests.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the send queue is read by a Linux ioctl")
 
 MUCH = bytes(500_000)
-
-RunScenario = Callable[[Callable[[], Awaitable[None]]], None]
-
-
-class Deaf:
-    """A server for one connection, which reads nothing after the handshakes."""
-
-    def __init__(self, signed: SelfSigned | None) -> None:
-        self._signed = signed
-        self.tls_ca = str(signed.certificate) if signed else ""
-        self.listener = socket.create_server(("127.0.0.1", 0))
-        self.listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-        self.listener.settimeout(PATIENCE_S)
-        self.address = self.listener.getsockname()
-        self.sock: socket.socket | None = None
-
-    def url(self, scheme: str) -> str:
-        return f"{scheme}{'s' if self._signed else ''}://127.0.0.1:{self.address[1]}/"
-
-    def accept(self, *, websocket: bool = False) -> None:
-        sock = self.listener.accept()[0]
-        sock.settimeout(PATIENCE_S)
-        self.sock = sock = self._signed.context().wrap_socket(sock, server_side=True) if self._signed else sock
-        if websocket:
-            protocol = ServerProtocol()
-            while not (requests := protocol.events_received()):
-                protocol.receive_data(sock.recv(4096))
-            protocol.send_response(protocol.accept(requests[0]))
-            sock.sendall(b"".join(protocol.data_to_send()))
-
-    def late_bytes(self) -> int:
-        """Read to EOF below TLS. Return how many bytes arrived beyond those already received."""
-        had = int.from_bytes(fcntl.ioctl(self.sock.fileno(), termios.FIONREAD, bytes(4)), sys.byteorder)
-        assert had > 0, "nothing was being sent"
-        got = 0
-        with socket.fromfd(self.sock.fileno(), socket.AF_INET, socket.SOCK_STREAM) as raw:
-            raw.settimeout(PATIENCE_S)
-            with contextlib.suppress(ConnectionResetError):
-                while data := raw.recv(65536):
-                    got += len(data)
-        return max(got - had, 0)
 
 
 @pytest.fixture(params=["plain", "tls"])
@@ -86,17 +42,6 @@ def deaf(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Deaf]:
         yield server
     if server.sock is not None:
         server.sock.close()
-
-
-@pytest.fixture(params=["asyncio", "uvloop"])
-def run_scenario(request: pytest.FixtureRequest) -> RunScenario:
-    new_loop = pytest.importorskip(request.param).new_event_loop
-
-    def run(scenario: Callable[[], Awaitable[None]]) -> None:
-        with asyncio.Runner(loop_factory=new_loop) as runner:
-            runner.run(asyncio.wait_for(scenario(), PATIENCE_S))
-
-    return run
 
 
 async def connected(deaf: Deaf) -> asyncio.Transport:

@@ -9,9 +9,8 @@ import pytest
 
 from pydrm import RedisPubsub, RedisStream, ResourceManager
 from pydrm.handlers.redis.position import StreamInfo
-from tests.handlers.redis.test_stream import add, run_scenario
-from tests.handlers.redis.test_trimming import read
-from tests.monitoring.test_metrics import read_until
+from tests.handlers.redis.streams import add, read, run_scenario
+from tests.monitoring.scraping import read_until
 from tests.waiting import until
 
 GAUGE = "pydrm_largest_backlog_messages"

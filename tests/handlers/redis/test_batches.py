@@ -8,7 +8,7 @@ import pytest
 
 from pydrm import Permanent, Temporary
 from pydrm.testing.held import Held
-from tests.handlers.redis.test_stream import add, resource, run_scenario
+from tests.handlers.redis.streams import add, resource, run_scenario
 from tests.waiting import until
 
 

@@ -11,7 +11,7 @@ import pytest
 from pydrm.handlers.redis.link import RedisLink
 from pydrm.handlers.redis.position import StreamInfo
 from pydrm.testing.held import Held
-from tests.handlers.redis.test_stream import add, resource, run_scenario
+from tests.handlers.redis.streams import add, resource, run_scenario
 from tests.waiting import until
 
 HOUR_MS = 3_600_000

@@ -6,7 +6,6 @@ import asyncio
 import logging
 import shutil
 import time
-from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
@@ -18,51 +17,12 @@ from pydrm.core.codec import decode_checkpoint
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.resource import Resource
 from pydrm.errors import InvalidResource, Temporary, Unavailable
-from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.redis import connection
-from pydrm.handlers.redis.stream import Entry, RedisStreamKind
-from pydrm.system.clock import SystemClock
+from pydrm.handlers.redis.stream import Entry
 from pydrm.testing.held import Held
-from tests.servers import Server, redis_cluster_node, redis_server
+from tests.handlers.redis.streams import Inbox, add, resource, run_scenario
+from tests.servers import Server, redis_cluster_node
 from tests.waiting import until
-
-
-class Inbox:
-    """A kind whose callback "inbox" keeps its entries."""
-
-    def __init__(self) -> None:
-        self.entries: list[Entry] = []
-        self.callbacks = Callbacks()
-        self.callbacks.register("inbox", self.receive)
-        self.kind = RedisStreamKind(self.callbacks, clock=SystemClock())
-
-    async def receive(self, entry: Entry) -> None:
-        self.entries.append(entry)
-
-    @property
-    def numbers(self) -> list[int]:
-        return [int(entry.data["n"]) for entry in self.entries]
-
-
-Scenario = Callable[[Server, Any, Inbox], Awaitable[None]]
-
-
-def run_scenario(directory: Path, scenario: Scenario) -> None:
-    async def run(server: Server) -> None:
-        async with Redis(port=server.port) as writer:
-            await scenario(server, writer, Inbox())
-
-    with redis_server(directory) as server:
-        asyncio.run(run(server))
-
-
-def resource(server: Server, **fields: Any) -> Resource:
-    fields = {"streams": "orders", "on_message": "inbox", "decode": "text"} | fields
-    return Resource("r1", kind="redis_stream", url=f"redis://127.0.0.1:{server.port}", **fields)
-
-
-async def add(writer: Any, *numbers: int, stream: str = "orders", **options: Any) -> list[str]:
-    return [(await writer.xadd(stream, {"n": number}, **options)).decode() for number in numbers]
 
 
 def test_entries_are_delivered_in_order_with_their_ids_and_token(tmp_path: Path) -> None:

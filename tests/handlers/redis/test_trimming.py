@@ -6,36 +6,9 @@ import attrs
 import pytest
 
 from pydrm.handlers.redis.position import StreamInfo
-from pydrm.handlers.redis.stream import BLOCK_S, RedisStreamKind
-from pydrm.system.clock import SystemClock
 from pydrm.testing.held import Held
-from tests.handlers.redis.test_stream import add, resource, run_scenario
+from tests.handlers.redis.streams import add, read, resource, run_scenario
 from tests.waiting import until
-
-
-class ManualClock(SystemClock):
-    """Stands still, so that the test decides after which reads the stream is checked."""
-
-    seconds = 0.0
-
-    def now(self):
-        return self.seconds
-
-
-def read(server, inbox, act, *, checks_after=range(1000), **fields):
-    """Hold the stream with a callback that awaits `act(number, entry)`, and is slow for the entries *checks_after*."""
-    clock = ManualClock()
-
-    async def receive(entry):
-        number = int(entry.data["n"])
-        await act(number, entry)
-        if number in checks_after:
-            clock.seconds += BLOCK_S
-        inbox.entries.append(entry)
-
-    inbox.callbacks.register("acting", receive)
-    inbox.kind = RedisStreamKind(inbox.callbacks, clock=clock)
-    return Held(inbox.kind, resource(server, on_message="acting", **fields))
 
 
 def reported(caplog):

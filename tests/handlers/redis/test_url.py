@@ -10,7 +10,7 @@ from pydrm import InvalidResource, Resource
 from pydrm.handlers.fields.reader import FieldReader
 from pydrm.handlers.fields.route import Route
 from pydrm.handlers.redis.server import RedisAddress, Sentinels, url_warnings
-from tests.handlers.net.test_client_certificates import read
+from tests.handlers.net.fields import read
 
 
 def address(url: str, **fields: Any) -> RedisAddress:

@@ -16,7 +16,7 @@ from pydrm.errors import ConfigurationError
 from pydrm.handlers.webhook import attempts as webhook_attempts
 from pydrm.handlers.webhook import dispatcher
 from tests.handlers.proxy_server import Proxy
-from tests.handlers.webhook.test_kind import SECRET, dead, delivered, hook, run, statuses, suspended
+from tests.handlers.webhook.deliveries import SECRET, dead, delivered, hook, run, statuses, suspended
 from tests.waiting import until
 
 

@@ -12,8 +12,9 @@ from pydrm import Temporary, Webhook
 from pydrm.agent.events.deliveries import DeliveryAccess
 from pydrm.agent.handles.failure import FailedAttempt
 from pydrm.handlers.webhook.schedule import CatchUp
-from tests.handlers.test_partial_failures import run
-from tests.handlers.webhook.test_kind import SECRET, dead, deliveries
+from tests.handlers.virtual_node import run
+from tests.handlers.webhook.customer import hook
+from tests.handlers.webhook.deliveries import SECRET, dead, deliveries
 from tests.real_kinds.cluster import with_cluster
 
 
@@ -30,10 +31,6 @@ class Receiver:
         if self.status is None:
             request.transport.abort()
         return web.Response(status=500 if id.startswith("bad") else self.status or 200)
-
-
-def hook(url, **fields):
-    return Webhook("hook", url=url, topics="#", secret=SECRET, allow=["127.0.0.1/32"], **fields)
 
 
 async def publish(drm, *ids):

@@ -9,7 +9,7 @@ import pytest
 from pydrm.agent.events.deliveries import DeliveryAccess
 from pydrm.core.state.records.events import DeliveryState
 from pydrm.handlers.http.starts import Starts
-from tests.handlers.webhook.test_moves import move, row, started
+from tests.handlers.webhook.moves import move, row, started
 
 
 def hang(cluster, ids):

@@ -12,8 +12,8 @@ from aiohttp import web
 from pydrm import Webhook
 from pydrm.agent.handles.failure import FailedAttempt
 from pydrm.handlers.webhook.overload import Overload
-from tests.handlers.test_partial_failures import run
-from tests.handlers.webhook.test_kind import SECRET
+from tests.handlers.virtual_node import run
+from tests.handlers.webhook.deliveries import SECRET
 
 
 class Gateway:

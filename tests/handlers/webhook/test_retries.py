@@ -11,7 +11,7 @@ from pydrm.handlers.fields.reader import FieldReader
 from pydrm.handlers.webhook import dispatcher
 from pydrm.handlers.webhook.schedule import delay_s
 from pydrm.handlers.webhook.subscription import FIELDS, WebhookSubscription
-from tests.handlers.webhook.test_kind import OTHER_SECRET, SECRET, dead, delivered, hook, run, statuses, verified
+from tests.handlers.webhook.deliveries import OTHER_SECRET, SECRET, dead, delivered, hook, run, statuses, verified
 from tests.waiting import until
 
 

@@ -16,9 +16,9 @@ from pydrm.admin.guards import answer_errors
 from pydrm.agent.relay import trial_requests
 from pydrm.cli.exits import Exit
 from pydrm.cli.main import main
-from tests.handlers.webhook import test_catch_up
-from tests.handlers.webhook.test_kind import SECRET, hook, run, verified
-from tests.handlers.webhook.test_test_events import Receiver, ping
+from tests.handlers.webhook.customer import Receiver, ping
+from tests.handlers.webhook.customer import hook as customer_hook
+from tests.handlers.webhook.deliveries import SECRET, hook, run, verified
 from tests.real_kinds.cluster import with_cluster
 
 
@@ -27,7 +27,7 @@ async def test_holder_sends_the_test_of_another_node_also_after_a_move(cluster):
     receiver = Receiver()
     url = f"http://{await cluster.serve_http(receiver.respond)}/"
     a, b = await cluster.start_pair(lambda drm: None)
-    await b.add(test_catch_up.hook(url))
+    await b.add(customer_hook(url))
 
     assert (await ping(b)).body == "thanks"
     first = b.resource("hook")

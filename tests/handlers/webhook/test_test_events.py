@@ -3,40 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import json
 
 import pytest
-from aiohttp import web
 
 from pydrm import ClusterRefused, ConfigurationError, Permanent, Resource
 from pydrm.core.protocol_history import Since
 from pydrm.handlers.webhook.subscription import key_of, signature
-from tests.handlers.test_partial_failures import run
-from tests.handlers.webhook.receiver import Received
-from tests.handlers.webhook.test_catch_up import hook
-from tests.handlers.webhook.test_kind import SECRET, dead, deliveries
-
-PING = {"type": "ping"}
-
-
-class Receiver:
-    """Responds to tests with `to_tests`, and to other events with `to_events`: a status and headers."""
-
-    def __init__(self, to_tests=(200, {}), to_events=(200, {}), takes_s=0.0):
-        self.to_tests, self.to_events, self.takes_s = to_tests, to_events, takes_s
-        self.tests, self.events = [], []
-
-    async def respond(self, request):
-        received = Received({name.lower(): value for name, value in request.headers.items()}, await request.read())
-        is_test = json.loads(received.body) == PING
-        (self.tests if is_test else self.events).append(received)
-        await asyncio.sleep(self.takes_s)
-        status, headers = self.to_tests if is_test else self.to_events
-        return web.Response(status=status, headers=headers, text="thanks")
-
-
-async def ping(drm, id="hook", **options):
-    return await drm.webhooks.test(id, "ping", PING, **options)
+from tests.handlers.virtual_node import run
+from tests.handlers.webhook.customer import PING, Receiver, hook, ping
+from tests.handlers.webhook.deliveries import SECRET, dead, deliveries
 
 
 async def rejection(drm, id="hook"):

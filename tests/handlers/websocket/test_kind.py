@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
 import pytest
-from websockets.asyncio.server import Server, ServerConnection, serve
+from websockets.asyncio.server import ServerConnection, serve
 from websockets.exceptions import ConnectionClosed
 
 from pydrm.agent.handles.message import Message
@@ -22,6 +22,7 @@ from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.websocket.kind import WebsocketKind
 from pydrm.testing.held import Held
 from pydrm.testing.third_party import ThirdParty
+from tests.handlers.websocket.inbox import Inbox, server
 from tests.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.usefixtures("each_transport")
@@ -31,32 +32,8 @@ def run_scenario(scenario: Callable[[], Awaitable[None]]) -> None:
     asyncio.run(scenario())
 
 
-class Inbox:
-    """A kind whose callback "inbox" keeps what arrives."""
-
-    def __init__(self) -> None:
-        self.messages: list[Message] = []
-        self.callbacks = Callbacks()
-        self.callbacks.register("inbox", self.receive)
-        self.kind = WebsocketKind(self.callbacks)
-
-    async def receive(self, message: Message) -> None:
-        self.messages.append(message)
-
-    @property
-    def texts(self) -> list[str | bytes]:
-        return [message.data for message in self.messages]
-
-
 def resource(url: str, **fields: Any) -> Resource:
     return Resource("r1", kind="websocket", url=url, **fields)
-
-
-@contextlib.asynccontextmanager
-async def server(handler: Callable[[ServerConnection], Awaitable[None]], **options: Any) -> AsyncIterator[str]:
-    listening: Server
-    async with serve(handler, "127.0.0.1", 0, **options) as listening:
-        yield f"ws://127.0.0.1:{next(iter(listening.sockets)).getsockname()[1]}/"
 
 
 @contextlib.asynccontextmanager

@@ -7,7 +7,7 @@ import logging
 
 from pydrm import BlockingHold, Hold, Resource, ResourceManager, log_context
 from pydrm.cli.output.logs import Lines
-from tests.manager.api.test_messaging import run_scenario
+from tests.manager.api.senders import run_scenario
 from tests.waiting import until
 
 

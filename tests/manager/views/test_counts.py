@@ -16,9 +16,9 @@ from pydrm.core.tables.sharded_table import ShardedTable
 from pydrm.manager.views.rows import held_counts, node_rows, resource_counts
 from pydrm.manager.views.status import unmet_constraints
 from tests.core.build import cluster, numbered, remove, through_bytes
-from tests.core.decide.test_capabilities import add
+from tests.core.decide.capabilities import add
 from tests.core.timed_cluster import timed_cluster
-from tests.manager.views.test_rows import reported
+from tests.manager.views.reports import reported
 from tests.waiting import until
 
 

@@ -20,8 +20,8 @@ from pydrm.manager.views.plan import left_at, plan_of
 from pydrm.manager.views.quorum import Quorum
 from pydrm.results import LeftRow, Plan
 from tests.core.build import add
-from tests.core.decide.test_capabilities import add as add_with_fields
-from tests.core.decide.test_capabilities import describe
+from tests.core.decide.capabilities import add as add_with_fields
+from tests.core.decide.capabilities import describe
 from tests.core.timed_cluster import TimedCluster, timed_cluster
 from tests.waiting import until
 

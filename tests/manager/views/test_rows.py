@@ -22,14 +22,9 @@ from pydrm.manager.views.rows import (
     resource_counts,
     resource_rows,
 )
-from tests.core.build import Cluster, add, cluster, remove
+from tests.core.build import add, cluster, remove
 from tests.core.timed_cluster import timed_cluster
-
-
-def reported(built: Cluster, resource: str, condition: Condition) -> None:
-    claim = built.claim(resource)
-    report = HandleReport(resource, 0, claim.token, condition)
-    built.apply(Report(claim.node, claim.incarnation, (report,)))
+from tests.manager.views.reports import reported
 
 
 def test_a_held_resource_shows_as_its_holder_reports_it() -> None:

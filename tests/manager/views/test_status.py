@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pydrm.manager.views.status import unmet_constraints
 from tests.core.build import numbered
-from tests.core.decide.test_capabilities import add, describe
+from tests.core.decide.capabilities import add, describe
 from tests.core.timed_cluster import timed_cluster
 
 

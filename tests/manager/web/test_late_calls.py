@@ -9,7 +9,7 @@ import signal
 import pytest
 
 from pydrm import Unavailable
-from tests.manager.web.test_lifespan import holder, server_signals  # noqa: F401 (a fixture)
+from tests.manager.web.app import holder
 from tests.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.usefixtures("server_signals")

@@ -7,44 +7,15 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from pydrm import ConfigurationError, DiskFailed, Hold, Resource, ResourceManager, Unavailable
+from pydrm import ConfigurationError, DiskFailed, Resource, ResourceManager, Unavailable
 from pydrm.manager.web.lifespan import lifespan
 from pydrm.testing.ports import Ports
+from tests.manager.web.app import holder
 from tests.waiting import PATIENCE_S, until
-
-
-@pytest.fixture
-def server_signals() -> Iterator[list[int]]:
-    """The signals that come to a server with a handler of its own."""
-    received: list[int] = []
-    before = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGINT)}
-    for number in before:
-        signal.signal(number, lambda number, frame: received.append(number))
-    yield received
-    for number, handler in before.items():
-        signal.signal(number, handler)
-
-
-def holder(**settings: object) -> tuple[ResourceManager, list[str]]:
-    """A manager whose node holds "r1", and what happened to it."""
-    drm = ResourceManager(cluster="orders", node="a", resources=[Resource("r1", kind="held")], **settings)  # type: ignore[arg-type]
-    events: list[str] = []
-
-    @drm.handler("held")
-    async def held(hold: Hold) -> None:
-        events.append("held")
-        hold.ready()
-        try:
-            await asyncio.Event().wait()
-        finally:
-            events.append("let go")
-
-    return drm, events
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT], ids=lambda number: number.name)

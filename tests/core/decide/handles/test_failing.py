@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pydrm.core.commands.handles import Failure, GiveUp, HandleReport, Report, Streak
+from pydrm.core.commands.handles import Failure, GiveUp, Streak
 from pydrm.core.commands.resources import PauseResources, ResumeResources, SetCheckpoint
 from pydrm.core.commands.settings import RaiseProtocol
 from pydrm.core.state.records.assignments import Condition
@@ -12,6 +12,7 @@ from pydrm.core.state.records.failures import Failing, Fault, Origin
 from pydrm.manager.views.failing import failing_summary, longest_failures_s
 from pydrm.manager.views.rows import resource_row
 from tests.core.build import Cluster, add, remove, through_bytes
+from tests.core.decide.handles.streaks import report
 from tests.core.timed_cluster import timed_cluster
 
 THEIRS, OURS = Fault(Origin.THIRD_PARTY, "HTTP status 503"), Fault(Origin.APP, "internal error")
@@ -21,13 +22,6 @@ def cluster(*names, resources=("r",), protocol=5) -> Cluster:
     built = timed_cluster(len(names), protocol=protocol)
     built.apply(add(*resources))
     return built
-
-
-def report(built, streak, condition=Condition.RETRYING, id="r", claim=None):
-    claim = claim or built.claim(id)
-    return built.apply(
-        Report(claim.node, claim.incarnation, (HandleReport(id, 0, claim.token, condition, streak=streak),))
-    )
 
 
 def test_first_failure_outlasts_moves_and_quarantines():

@@ -11,7 +11,7 @@ from pydrm.core.decide import kept_checkpoints
 from pydrm.core.sections import Section
 from pydrm.core.snapshot import take
 from tests.core.build import remove, through_bytes
-from tests.core.decide.resources.test_sources import FEED, bring, handle
+from tests.core.decide.resources.feed import FEED, bring, handle
 from tests.core.timed_cluster import TimedCluster, timed_cluster
 
 

@@ -11,27 +11,16 @@ from pydrm.core.decide.placement import placement
 from pydrm.core.decide.placement.placement import unfinished
 from pydrm.core.invariants import check
 from pydrm.core.state.records.assignments import Phase
-from pydrm.core.state.records.definitions import Definition
-from pydrm.core.state.responses import CommandResponse, Done, Reason, Rejected
+from pydrm.core.state.responses import Done, Reason, Rejected
 from tests.core.build import Cluster, add, cluster, define, numbered, remove, through_bytes
+from tests.core.decide.resources.feed import FEED, bring, handle
 from tests.core.random_log import STEP_MAX, RandomLog
-
-FEED = Definition("feed", "source.http", b"")
 
 
 def with_feed(*nodes: str, checked: bool = True) -> Cluster:
     machine = cluster(*(nodes or ("a", "b")), checked=checked)
     machine.do(AddResources((FEED,)))
     return machine
-
-
-def handle(machine: Cluster, source: str = "feed") -> HandleRef:
-    return HandleRef(source, 0, machine.token(source))
-
-
-def bring(machine: Cluster, *ids: str, source: str = "feed", url: str = "", weight: int = 1) -> CommandResponse:
-    definitions = tuple(define(id, url, weight=weight) for id in ids)
-    return machine.do(AddResources(definitions, source=handle(machine, source)))
 
 
 def owner(machine: Cluster, resource: str) -> str:

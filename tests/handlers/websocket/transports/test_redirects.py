@@ -11,7 +11,7 @@ from pydrm import Websocket
 from pydrm.handlers.http.redirects import REDIRECTS_MAX
 from pydrm.testing.held import Held
 from tests.handlers.self_signed import SelfSigned
-from tests.handlers.websocket.test_kind import Inbox, server
+from tests.handlers.websocket.inbox import Inbox, server
 from tests.waiting import until
 
 pytestmark = pytest.mark.usefixtures("each_transport")

@@ -1,0 +1,13 @@
+"""Reports of a holder's consecutive failures."""
+
+from __future__ import annotations
+
+from pydrm.core.commands.handles import HandleReport, Report
+from pydrm.core.state.records.assignments import Condition
+
+
+def report(built, streak, condition=Condition.RETRYING, id="r", claim=None):
+    claim = claim or built.claim(id)
+    return built.apply(
+        Report(claim.node, claim.incarnation, (HandleReport(id, 0, claim.token, condition, streak=streak),))
+    )

@@ -1,0 +1,27 @@
+"""A resource of each kind that makes HTTP requests."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from pydrm import Resource
+
+TOLD = ["websockets", "picows", "http_poll", "source.http", "webhook"]
+KINDS = ("websocket", "http_poll", "source.http", "webhook")
+
+
+def resource(kind: str, url: str, name: str) -> Resource:
+    own: dict[str, dict[str, Any]] = {
+        "webhook": {"topics": "#", "secret": "whsec_" + "A" * 32, "allow": ["127.0.0.0/8"]},
+        "http_poll": {"interval": 1},
+    }
+    scheme = "ws" if kind == "websocket" else "http"
+    return Resource(f"{name}-{kind}", kind=kind, url=f"{scheme}://{url}/{kind}", **own.get(kind, {}))
+
+
+def kind_and_transport(told: str) -> tuple[str, Any]:
+    transport = told if told in ("websockets", "picows") else "websockets"
+    pytest.importorskip(transport)
+    return "websocket" if told == transport else told, transport
