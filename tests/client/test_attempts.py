@@ -15,6 +15,7 @@ import pytest
 from pydrm import Client, ClusterRefused, Resource, Unavailable
 from pydrm.client.connection import HttpConnection, Unanswered
 from pydrm.manager.web.remote_node import RemoteNode
+from pydrm.text.timeouts import failover_grace_s
 
 # How one attempt ends, from the failure that says most about the cluster to the one that says least.
 FAILURES = {
@@ -39,6 +40,28 @@ def client_with(monkeypatch: pytest.MonkeyPatch, *outcomes: Any, nodes: int = 0)
     monkeypatch.setattr(HttpConnection, "open", lambda connection: None)
     monkeypatch.setattr(HttpConnection, "exchange", exchange)
     return Client([f"127.0.0.1:{port + 1}" for port in range(nodes or len(outcomes))])
+
+
+@pytest.mark.parametrize("nodes", [1, 2, 3, 5])
+def test_no_node_rejects_a_change_while_a_default_client_still_waits(
+    monkeypatch: pytest.MonkeyPatch, nodes: int
+) -> None:
+    """Each silent node halves the timeout for the next. A blocked node infers the client's patience from it."""
+    clock, attempts = [0.0], []
+
+    def exchange(*_: object, timeout_s: float, grace_s: float) -> Any:
+        attempts.append((timeout_s, grace_s))
+        clock[0] += timeout_s + grace_s
+        raise Unanswered("frozen", reason="timeout")
+
+    client = client_with(monkeypatch, nodes=nodes)
+    monkeypatch.setattr(HttpConnection, "exchange", exchange)
+    monkeypatch.setattr("pydrm.client.failover.time", SimpleNamespace(monotonic=lambda: clock[0]))
+    with pytest.raises(Unanswered):
+        client.pause("r1")
+
+    assert len(attempts) == nodes
+    assert [grace_s for _, grace_s in attempts] == pytest.approx([failover_grace_s(sent_s) for sent_s, _ in attempts])
 
 
 def test_the_error_of_several_nodes_does_not_depend_on_their_order(monkeypatch: pytest.MonkeyPatch) -> None:
