@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import io
 import logging
 import sys
 import threading
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from pydrm import HttpPoll, ResourceManager
-from pydrm.system.log import begin_queueing, end_queueing, event, get_logger, log_fatal, never_wait
+from pydrm.system.log import begin_queueing, end_queueing, event, get_logger, log_fatal
 from tests.handlers.http_server import says, site
 from tests.waiting import PATIENCE_S, until
 
@@ -198,22 +198,19 @@ def test_node_keeps_polling_and_stops_cleanly(fault: str, handler, capsys):
     assert ("a callback failed" in handler.stream.getvalue()) == (fault == "attributes")
 
 
-@pytest.mark.parametrize("fault", ["record factory", "handler filter"])
-def test_errors_in_records_of_asyncio_are_only_caught_in_the_threads_of_pydrm(fault: str, queued, caplog, capsys):
-    """A node's thread creates an event loop, which asyncio logs at DEBUG. The node would never start."""
+def test_node_starts_if_records_need_the_context_of_the_app(caplog, monkeypatch):
+    """At DEBUG, asyncio logs the creation of the node's event loop. The node's thread lacks the app's context."""
     caplog.set_level("DEBUG", "asyncio")
+    tenant = contextvars.ContextVar("tenant")
 
-    def create_loop() -> None:
-        never_wait()
-        asyncio.new_event_loop().close()
+    def with_tenant(*args, **kwargs):
+        tenant.get()
+        return logging.LogRecord(*args, **kwargs)
 
-    with pytest.MonkeyPatch.context() as patch, ThreadPoolExecutor(1) as thread:
-        patch.setattr(caplog.handler, "filters", [])
-        FAULTS[fault](patch, caplog.handler)
-        thread.submit(create_loop).result()
-        with pytest.raises(LookupError):
-            logging.getLogger("asyncio").debug("in the app's thread")
-    # Handled after the error.
-    get_logger("pydrm.test").warning("one")
+    async def scenario():
+        tenant.set("acme")
+        monkeypatch.setattr(logging, "_logRecordFactory", with_tenant)
+        async with asyncio.timeout(PATIENCE_S), ResourceManager(cluster="orders", node="a", lease_ttl=60) as drm:
+            return drm.status()["leader"]
 
-    assert capsys.readouterr().err.count(ERROR) == 1
+    assert asyncio.run(scenario()) == "a"
