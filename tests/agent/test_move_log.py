@@ -41,7 +41,7 @@ def test_snapshot_does_not_reset_the_wait_time():
 def test_move_that_is_aborted_within_a_snapshot_is_logged(caplog):
     """Both its start and its end may reach a node only through snapshots."""
     move_log = MoveLog("a")
-    aborted = AbortedMoves("a", move_log)
+    aborted = AbortedMoves("a", move_log, is_stopping=lambda: False)
     holder, target = Holder("a", 1, token=7, revision=1), Holder("b", 1, token=8, revision=1)
     record = Record(definition_of(Resource("r", kind="job", overlap=True)), revision=1)
     state = SimpleNamespace(records={"r": record}, assignments={})

@@ -130,6 +130,19 @@ def test_holder_that_restarts_does_not_repeat_the_warning(caplog):
     assert len(warnings(caplog)) == 1
 
 
+def test_stopping_holder_logs_nothing(caplog):
+    feeds = Feeds(1)
+    feeds.move_to_b()
+    feeds.cluster.stop("a")
+    feeds.cluster.run(0.5)
+
+    feeds.cluster.kill("b")
+    feeds.cluster.run(TTL_S + 2)
+
+    assert feeds.cluster.nodes["c"].manager.resource("feed0")["holder"] in ("a", "c")
+    assert warnings(caplog) == []
+
+
 def test_completed_move_logs_nothing(caplog):
     feeds = Feeds(3)
     feeds.opens_on_b = True
