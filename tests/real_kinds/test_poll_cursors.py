@@ -145,6 +145,30 @@ async def test_changes_are_not_logged_without_a_saved_cursor_in_use(cluster, cur
     assert not cluster.records
 
 
+@pytest.mark.parametrize("change", ["value", "upgrade"])
+@with_cluster
+async def test_position_from_a_hook_replaces_a_cursor_that_would_be_saved_again(cluster, change):
+    stored = [3]
+
+    async def load(hold):
+        hold.resume_from({"params": {"since": stored[-1]}})
+
+    feed = Feed()
+    drm = await cluster.start_node(lambda drm: (feed.register(drm), drm.on_assigned(load)))
+    url = f"http://{await cluster.serve_http(feed.respond)}/{{account}}"
+    await feed.poll(drm, url, account="ann")
+
+    stored.append(1)
+    if change == "value":
+        await feed.poll(drm, url, account="bob")
+    else:
+        await as_saved_by_0_9_1(drm)
+        await drm.resume("feed")
+        await feed.watch()
+
+    assert feed.items == [2, 3]
+
+
 @with_cluster
 async def test_validators_of_another_value_are_not_sent(cluster):
     """The first request after a change is unconditional anyway, so it fails here."""
