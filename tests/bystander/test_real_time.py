@@ -20,6 +20,7 @@ import pytest
 import redis.asyncio
 
 from pydrm import ResourceManager
+from pydrm.handlers.delivery import turn_length
 from pydrm.system.clock import SystemClock
 from pydrm.testing.ports import Ports
 from tests.bystander.provider import kind_of
@@ -191,6 +192,12 @@ def play(scenario, redis_port=None):
 
     with Ports() as ports:
         asyncio.run(main(ports))
+
+
+@pytest.fixture(autouse=True)
+def _short_turns(monkeypatch):
+    """A busy machine looks like a busy app, beside which turns grow. test_app_load.py checks that in virtual time."""
+    monkeypatch.setattr(turn_length, "TURN_MAX_S", turn_length.TURN_S)
 
 
 @pytest.fixture
