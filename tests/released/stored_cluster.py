@@ -38,6 +38,7 @@ RELEASES = {
     "8f602c3": 8,
     "7f132ce": 9,
     "eb46e39": 9,
+    "3ac2443": 9,
 }
 
 # In the archive, beside the directories: what the nodes showed just before they were killed.

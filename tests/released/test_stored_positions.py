@@ -24,6 +24,9 @@ LINKS = {
     "https://old.example//other.example/?since=7": "https://new.example//other.example/?since=7",
 }
 
+# Since 0.9.2. Older releases drop the field when they save a position.
+KEEP_FILLED = list(RELEASES)[list(RELEASES).index("3ac2443") :]
+
 # For each checkpoint and link: the URL that the release requests, the checkpoint as it saves it, and one with its link.
 PROGRAM = """
 import json, sys
@@ -49,6 +52,7 @@ print(json.dumps([position.__file__, results]))
 @pytest.mark.parametrize("release", RELEASES)
 def test_release_and_this_version_read_each_others_positions(release, tmp_path):
     package = unpack_release(release, tmp_path)
+    keeps_filled = release in KEEP_FILLED
     plain = PollPosition("d", 1e9, 60.0, etag='"1"', seen="s" * 32, interval_s=60.0, filled="f" * 8)
     ours = [replace(plain, target=following(link, OLD)[0]) for link in LINKS]
     given = json.dumps([OLD, NEW, [(position.to_json(), link) for position, link in zip(ours, LINKS, strict=True)]])
@@ -59,8 +63,8 @@ def test_release_and_this_version_read_each_others_positions(release, tmp_path):
     assert file.startswith(str(package))
     for position, url, (requested, saved, theirs) in zip(ours, LINKS.values(), results, strict=True):
         assert requested == url
-        assert PollPosition.read(saved, "d") == replace(position, filled="")
+        assert PollPosition.read(saved, "d") == (position if keeps_filled else replace(position, filled=""))
         read = PollPosition.read(theirs, "d")
         assert read.adapted(OLD, position.filled) == position
         assert url_of(read.adapted(NEW, "other").target, NEW).startswith("https://new.example/")
-        assert not read.has_other_values("other")
+        assert read.has_other_values("other") == keeps_filled
