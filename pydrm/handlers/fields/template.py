@@ -23,7 +23,7 @@ from string import Formatter, ascii_letters, digits
 from types import MappingProxyType
 from urllib.parse import quote
 
-from pydrm.agent.handles.secret_policy import SECRET_SOURCES
+from pydrm.agent.handles.secret_policy import REFERENCE, SECRET_SOURCES
 from pydrm.core.state.records.resource import Json, Resource
 
 _formatter = Formatter()
@@ -262,7 +262,12 @@ def template_parts(template: str) -> tuple[tuple[str, str | None], ...]:
         parts = tuple(_formatter.parse(template))
     except ValueError as error:
         raise TemplateError(f"{error}; write {{{{ or }}}} for a brace") from None
-    return tuple((literal, _name(name, form, conversion)) for literal, name, form, conversion in parts)
+    named = tuple((literal, _name(name, form, conversion)) for literal, name, form, conversion in parts)
+    # Python's parser drops "!" and a NUL after a name, so it can find a reference that the secret policy doesn't.
+    secrets = {name for _, name in named if name is not None and name.startswith(_SECRETS)}
+    if secrets and not secrets.issubset(map(":".join, REFERENCE.findall(template))):
+        raise TemplateError("a secret reference must not have a conversion; write {{ for a brace")
+    return named
 
 
 def _name(name: str | None, form: str | None, conversion: str | None) -> str | None:

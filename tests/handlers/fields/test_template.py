@@ -97,3 +97,13 @@ def test_a_field_can_be_encoded_in_a_url(value: str | int, encoded: str) -> None
 )
 def test_a_secret_in_a_url_is_encoded_unless_it_is_a_part_of_it(template: str, secret: str, url: str) -> None:
     assert render(template, {"env:S": secret}, in_url) == url
+
+
+@pytest.mark.parametrize("template", ["{env!\0:KEY}", "a{{{file!\0:/key}"])
+def test_reference_that_the_secret_policy_would_miss_is_rejected(template: str) -> None:
+    with pytest.raises(TemplateError):
+        render(template, {"env:KEY": "secret", "file:/key": "secret"})
+
+
+def test_value_is_never_expanded() -> None:
+    assert render("{link}", {"link": "{env:KEY}{{", "env:KEY": "secret"}, in_url) == "{env:KEY}{{"
