@@ -58,14 +58,15 @@ class HttpSource(DescribedResource):
         body: May contain secrets. A body that is not a string is sent as JSON.
         list: The path to the list in the response, such as "result.items". Not needed if the response is a list.
             Default: "data".
-        next: The path to the next page in the response, such as "paging.next". Default: the `Link` header.
+        next: The path to the next page in the response, such as "paging.next". If nothing is there, the list ends.
+            Default: the `Link` header.
         cursor: The query parameter for the value at `next`, if that is not a URL.
         format: As for files. Default: by content type or extension, or else "json".
         encoding: As for files. Default: UTF-8, or else the response's charset.
         follow_redirects: Whether to follow redirects; credentials are not sent to another origin. Default: False.
         timeout: Timeout for each page, in seconds. Default: 10.
         max_bytes: The maximum decompressed size of all pages together. Default: 16 MiB.
-        max_pages: The maximum number of pages. Exceeding it is an error; a partial list is never used. Default: 100.
+        max_pages: The maximum number of pages. Exceeding it is an error. Default: 100.
         trust_first_page: Whether every change of the list also changes its first page. If so, the other pages are only
             requested after it has changed. Default: False.
         tls_ca: A PEM file of the CAs to trust instead of the system's; an absolute path on the holder.

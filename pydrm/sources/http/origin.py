@@ -41,6 +41,7 @@ from pydrm.sources.formats.chunked_json import UNCHUNKED_BYTES_MAX
 from pydrm.sources.http.page import Page, format_of, read_page
 from pydrm.sources.http.request import HttpRequest, NoNextPage, next_link, next_url
 from pydrm.sources.http.secret import revealed
+from pydrm.sources.http.unread_pages import unread_pages_warning
 from pydrm.sources.options import SourceOptions
 from pydrm.system.clock import Clock
 from pydrm.system.threads import to_thread
@@ -133,13 +134,14 @@ class _HttpFetcher:
             if at is not None and (at in pages or len(pages) == request.pages_max):
                 why = "was already fetched" if at in pages else "exceeds max_pages"
                 raise unusable(f"the page after page {len(pages)} {why}; an incomplete list is not used")
+        unread = unread_pages_warning(request, page.document) if len(pages) == 1 else ""
         return FetchedList(
             [entry for page, _ in pages.values() for entry in page.entries],
             self._validators_to_save([cached for _, cached in pages.values()], known),
             secrets,
             all(page.is_complete for page, _ in pages.values()),
             [entry for page, _ in pages.values() for entry in page.open_entries],
-            next((page.warning for page, _ in pages.values() if page.warning), ""),
+            next((page.warning for page, _ in pages.values() if page.warning), unread),
         )
 
     async def _request_page(self, url: str, bytes_max: int, send: _Send, secrets: Secrets) -> HttpResponse:

@@ -107,6 +107,8 @@ def next_url(request: HttpRequest, first: str, current: str, link: str, content:
         named = content
         for name in request.next:
             named = named.get(name) if isinstance(named, Mapping) else None
+        if named is None and isinstance(content, Mapping):
+            named = content.get(".".join(request.next))  # such as "@odata.nextLink"
     if named in (None, "", False):
         return None
     if isinstance(named, bool) or not isinstance(named, (str, int)):
