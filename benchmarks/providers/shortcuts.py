@@ -33,6 +33,7 @@ from pydrm.core.state.records.settings import Voter
 from pydrm.core.state.responses import CommandResponse
 from pydrm.core.state.state import State
 from pydrm.engine import EngineStatus, Membership, Participant, RaftStatus
+from pydrm.errors import Unavailable
 from pydrm.handlers.http.client import HttpClient
 from pydrm.handlers.http.response import HttpResponse, RequestFailed
 from pydrm.handlers.websocket.transports import by_websockets
@@ -41,6 +42,7 @@ from tests.limited.provider import now
 from tests.virtual_time import VirtualHost, VirtualTime
 
 _COMMIT_S = 0.004
+_MESSAGE_S = 0.001
 _GREETINGS = 5
 _ERRORS = {"reset": ConnectionResetError, "refused": ConnectionRefusedError}
 
@@ -150,6 +152,7 @@ class _Log:
         self.state = State()
         self.voters = tuple(Voter(name, f"replica-{name}") for name in names)
         self.participants: dict[str, Participant] = {}
+        self.receivers: dict[str, Callable[..., None]] = {}
         self._pending: list[tuple[Command, asyncio.Future[CommandResponse] | None]] = []
         self._timer: asyncio.TimerHandle | None = None
         self._context = contextvars.Context()
@@ -230,8 +233,15 @@ class _Engine:
             self._log.leader, 1, has_majority=True, formed=True, linked=linked, votes=True, voters=voters
         )
 
-    def serve(self, on_request: object) -> None:
-        pass
+    def serve(self, on_request: Callable[..., None]) -> None:
+        self._log.receivers[self._name] = on_request
+
+    async def request(self, node: str, payload: bytes, *, timeout: float) -> bytes:
+        await asyncio.sleep(_MESSAGE_S)
+        if node not in self._log.participants:
+            raise Unavailable(f"{node} cannot be reached")
+        self._log.receivers[node](self._name, payload, (response := asyncio.Future()).set_result)
+        return await asyncio.sleep(_MESSAGE_S, await response)
 
     def propose_as(self, client: object) -> None:
         pass

@@ -43,6 +43,41 @@ def test_shares_of_a_budget_may_collide(nodes):
     assert Trial(cold_start, [Window(1)], nodes, count=30, budget=0.9, seconds=120).run().closed == 0
 
 
+@pytest.mark.slow
+@clusters
+def test_nodes_with_a_budget_space_their_connects(nodes):
+    result = Trial(cold_start, [Bucket(5)], nodes, Nodes, count=30, budget=4.5, seconds=15).run()
+
+    assert result.closed == 0
+    assert result.rejected < nodes
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("scenario", [polls, webhooks])
+def test_nodes_with_a_budget_space_their_requests(scenario):
+    async def with_budget(trial, provider, client):
+        await client.drm.budgets.set("shop", requests_per_second=4)
+        await scenario(trial, provider, client)
+
+    result = Trial(with_budget, [Bucket(5)], 3, Nodes, count=15, fields={"budget": "shop"}, per_s=3, seconds=25).run()
+
+    assert result.accepted >= 55
+    assert result.rejected <= 2
+
+
+@pytest.mark.slow
+def test_requests_that_waited_for_their_share_follow_the_pace_after_a_cooldown():
+    """This rate is too high for spacing."""
+
+    async def with_budget(trial, provider, client):
+        await client.drm.budgets.set("shop", requests_per_second=21)
+        await polls(trial, provider, client)
+
+    trial = Trial(with_budget, [Bucket(22)], 5, Nodes, count=60, fields={"budget": "shop"}, per_s=6, seconds=45)
+
+    assert trial.run().accepted >= 40
+
+
 @clusters
 def test_longest_cooldown_is_not_repeated_after_an_outage(nodes):
     assert Trial(failover, [Outage(0, 100), Window(1)], nodes, count=100, seconds=220).run().closed == 0
