@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.core import build
+
 ROOT = Path(__file__).parents[1]
 
 # Also in strings, which tests pass to subprocesses.
@@ -36,3 +38,10 @@ def test_nothing_imports_a_test_file():
 )
 def test_each_form_of_import_is_found(code, is_found):
     assert bool(IMPORT.search(code)) == is_found
+
+
+def test_failed_assertion_in_a_helper_shows_its_values(monkeypatch):
+    monkeypatch.setattr(build, "check", lambda state: ["a broken invariant"])
+
+    with pytest.raises(AssertionError, match="a broken invariant"):
+        build.cluster()
