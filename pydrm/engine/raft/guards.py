@@ -54,15 +54,15 @@ def drop_known_entries(log: Log, message: Append, commit_index: int) -> tuple[Ap
     Raises:
         LogDiverged: The message contradicts committed entries.
     """
-    first, last = log[0][1], log[len(log) - 1][1]
+    (_, first, _), (_, last, _) = log[0], log[len(log) - 1]
     previous = message.previous_index
-    if previous < first or previous > last or log[previous - first][2] != message.previous_term:
+    if not first <= previous <= last or _term_at(log, previous) != message.previous_term:
         if first <= previous <= min(last, commit_index):
             raise LogDiverged(previous, commit_index)  # without this, the leader would retry forever
         return message, None  # the core reports the mismatch
     known = 0
     for _, index, term in message.entries:
-        if index > last or log[index - first][2] != term:
+        if index > last or _term_at(log, index) != term:
             break
         known += 1
     proved = previous + known
@@ -77,6 +77,12 @@ def drop_known_entries(log: Log, message: Append, commit_index: int) -> tuple[Ap
     return _with_entries(message, log, proved, message.entries[known:]), None
 
 
+def _term_at(log: Log, index: int) -> int:
+    _, first, _ = log[0]
+    _, _, term = log[index - first]
+    return term
+
+
 def _with_entries(
     message: Append, log: Log, previous: int, entries: tuple[Entry, ...], *, commit_index: int | None = None
 ) -> Append:
@@ -85,7 +91,7 @@ def _with_entries(
         term=message.term,
         commit_index=message.commit_index if commit_index is None else commit_index,
         previous_index=previous,
-        previous_term=log[previous - log[0][1]][2],
+        previous_term=_term_at(log, previous),
         entries=entries,
     )
 

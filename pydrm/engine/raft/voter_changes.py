@@ -56,7 +56,7 @@ class VoterChanges:
         if goes and name == self._name and len(self._peers.voters) > 1:
             self._elections.hand_over(self._peers.voters)  # the leader must not remove itself
             return
-        lacks = self._journal[-1][1] - self._acknowledgements.of(name)
+        lacks = self._journal.last_index - self._acknowledgements.of(name)
         if not goes and name not in self._peers.voters and lacks > LAG_ENTRIES_MAX:
             return  # it would raise the quorum before it can contribute to it
         self._core.append(entry)
