@@ -4,13 +4,15 @@
     Rule 1.  A failure is worth a warning if its resource has not failed in that way on this node since it last worked.
     Rule 2.  Of the resources that fail in one way at one third party, only `NAMED_MAX` get one between two counts.
     Rule 3.  The failing resources are counted after `FIRST_COUNT_S`, and then every `COUNT_INTERVAL_S`.
-    Rule 4.  The end of an outage is logged, unless each of its failures had its own warning.
+    Rule 4.  The end of an outage is logged, unless each of its failures had its own warning. If the outage was
+             counted, its end is a warning too, so whoever reads "still failing" also learns when that is over.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextvars
+import logging
 from collections import Counter
 from collections.abc import Hashable, Mapping
 
@@ -40,11 +42,13 @@ class _Outage:
         resources: The ways in which each resource has failed.
         warnings: The number of warnings since the last count, for each way.
         unlogged: The number of failures without a warning.
+        is_counted: Whether a count has included it.
     """
 
     resources: dict[str, tuple[Hashable, ...]] = attrs.Factory(dict)
     warnings: Counter[Hashable] = attrs.Factory(Counter)
     unlogged: int = 0
+    is_counted: bool = False
 
 
 class OutageLog:
@@ -86,14 +90,15 @@ class OutageLog:
         self._timer = asyncio.get_running_loop().call_later(_CHECK_S, self._check, context=contextvars.Context())
 
     def _check(self) -> None:
-        ended = {}
+        ended, level = {}, logging.INFO
         for name, outage in list(self._outages.items()):
             outage.resources = {one: ways for one, ways in outage.resources.items() if self._is_failing(one)}
-            if not outage.resources and self._outages.pop(name).unlogged:
+            if not outage.resources and (self._outages.pop(name).unlogged or outage.is_counted):
                 ended[name] = outage.unlogged
+                level = logging.WARNING if outage.is_counted else level
         if ended:
             extra = event("outage.ended", node=self._node.name)
-            logger.info("no longer failing: %s", _listed(ended, "unlogged failure"), extra=extra)
+            logger.log(level, "no longer failing: %s", _listed(ended, "unlogged failure"), extra=extra)
         self._recent.clear()
         self._timer = None
         if self._outages:
@@ -111,6 +116,7 @@ class OutageLog:
         )
         self._attempts, self._count_at = 0, self._node.clock.now() + COUNT_INTERVAL_S
         for outage in self._outages.values():
+            outage.is_counted = True
             outage.warnings.clear()
 
     def _is_failing(self, resource: str) -> bool:
@@ -125,5 +131,6 @@ class OutageLog:
 
 def _listed(counts: Mapping[str, int], noun: str) -> str:
     """Name the third parties with the highest *counts*."""
-    text = ", ".join(f"{name} ({counted(count, noun)})" for name, count in Counter(counts).most_common(_LISTED_MAX))
+    highest = Counter(counts).most_common(_LISTED_MAX)
+    text = ", ".join(f"{name} ({counted(count, noun)})" if count else name for name, count in highest)
     return text if len(counts) <= _LISTED_MAX else f"{text} and {len(counts) - _LISTED_MAX} more"

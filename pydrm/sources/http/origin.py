@@ -9,9 +9,10 @@ full first page of a list that has grown, so it is fetched unconditionally as of
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import re
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from functools import partial
 from hashlib import blake2b
 from math import inf
@@ -53,6 +54,10 @@ if TYPE_CHECKING:
 POLL_S = 60.0
 
 _CONTENT_RANGE = re.compile(r"(\d{1,18})-(\d{1,18})/(\d{1,18})")
+
+# Long words that look random: unlike in "customers_export_2026", a letter follows a digit, or there is no separator.
+_TOKEN = re.compile(r"(?<![\w-])(?=[\w-]*\d[A-Za-z]|[A-Za-z\d]{24})[\w-]{16,}")
+_PLACEHOLDER = re.compile(r"\{[^{}]*\}")
 
 # Requests a URL, with a limit on the size of its body.
 _Send = Callable[[str, int, Validators], Awaitable[HttpResponse]]
@@ -96,7 +101,7 @@ class _HttpFetcher:
         await self._use(await Route.held(self._hold))
         secrets = Secrets(found)
         # The URL path may contain a secret, and a response may echo one.
-        with secrets.redacted():
+        with _without_path_tokens(self._request.url), secrets.redacted():
             self._cache.begin(unconditional=known is UNCONDITIONAL)
             return await self._fetch(known, url, partial(self._send, headers, body), secrets)
 
@@ -304,3 +309,15 @@ def _is_partial(response: HttpResponse) -> bool:
     if covered is None:
         return response.status == 206
     return int(covered[2]) - int(covered[1]) + 1 < int(covered[3])
+
+
+@contextlib.contextmanager
+def _without_path_tokens(template: str) -> Iterator[None]:
+    """Redact the tokens in a URL's path from errors. The link to a published spreadsheet, for one, is a credential."""
+    try:
+        yield
+    except Temporary as error:
+        path = _PLACEHOLDER.sub(" ", template).partition("?")[0].split("://", 1)[-1].partition("/")[2]
+        for token in _TOKEN.findall(path):
+            error.args = (str(error).replace(token, "{redacted}"),)
+        raise

@@ -37,6 +37,7 @@ async def test_outage_is_logged_when_it_begins_changes_and_ends(caplog):
 
     provider.script = working
     await asyncio.sleep(90)
+    assert caplog.records[0].levelname == "WARNING"
     assert take(caplog) == ["outage.ended"]
 
 
