@@ -11,13 +11,17 @@ half of those 7. But requests also time out without a queue, and a smaller windo
     Rule 3.  A response that overtakes older requests shows several workers, and the window keeps room for them.
     Rule 4.  A reduced window grows while responses leave a margin to the timeout, and shrinks if they don't. Further
              timeouts halve it.
+
+Rules 2 and 3 protect slow receivers that work in parallel. Without them, some get their events several times later.
 """
 
 from __future__ import annotations
 
 import math
+from bisect import bisect_left
 from collections.abc import Sequence
-from typing import NamedTuple
+
+import msgspec
 
 CONCURRENCY = 16
 
@@ -25,19 +29,22 @@ CONCURRENCY = 16
 _TIMEOUTS_MIN = 3
 # A timer may fire slightly early.
 _TIMEOUT_PART = 0.99
-# Rule 1: how many times as long as the fastest recent success.
+# A success is unusually slow if it took this many times as long as the fastest recent one.
 _SLOWER = 1.5
-# Rule 3: requests that start within this time may arrive in any order; and the room for each further worker.
-_REORDERED_S, _PER_WORKER = 0.5, 3
-# Rule 4: if a full window would take less than this part of the timeout, each success adds a request. Otherwise that
-# takes a window of successes, and at least this many, because a tiny window has little margin.
-_QUICK_PART, _SUCCESSES_MIN = 0.25, 6
+# Requests that start within this time may arrive in any order, so they don't count as overtaken.
+_REORDERED_S = 0.5
+# The window has room for at least this many requests for each additional worker.
+_PER_WORKER = 3
+# If a full window would take less than this part of the timeout, each success adds a request.
+_QUICK_PART = 0.25
+# Otherwise that takes a window of successes, and at least this many, because a tiny window has little margin.
+_SUCCESSES_MIN = 6
 
 
-class _Success(NamedTuple):
+class _Success(msgspec.Struct, frozen=True, gc=False):
     at: float
     took_s: float
-    overtaken: int
+    overtaken: int  # the older requests that were still in flight
 
 
 class Window:
@@ -45,7 +52,7 @@ class Window:
     The window of one receiver. Times are in seconds on the node's clock.
 
     Args:
-        size: What the previous holder has learned.
+        size: What the previous holder has learned; at least 1.
     """
 
     __slots__ = ("_fallback", "_fastest_s", "_recent", "_size", "_timeout_s", "_timeouts", "_waiting")
@@ -53,7 +60,7 @@ class Window:
     def __init__(self, timeout_s: float, size: int = CONCURRENCY) -> None:
         self._timeout_s = timeout_s
         # The size now, and after a run of timeouts.
-        self._size = self._fallback = float(min(max(size, 1), CONCURRENCY))
+        self._size = self._fallback = float(min(size, CONCURRENCY))
         self._recent: list[_Success] = []
         # The requests that the last success left waiting, and the timeouts since.
         self._waiting = self._timeouts = 0
@@ -62,6 +69,7 @@ class Window:
 
     @property
     def size(self) -> int:
+        """How many requests may be in flight. A few timeouts reduce it, but only `unanswered` makes that last."""
         return int(self._fallback if self._timeouts >= _TIMEOUTS_MIN else self._size)
 
     def succeeded(self, began: float, now: float, others: Sequence[float], *, hook_s: float = 0.0) -> None:
@@ -69,11 +77,11 @@ class Window:
         Record a success.
 
         Args:
-            others: The start times of the requests that are still in flight.
+            others: The start times of the requests that are still in flight, oldest first.
             hook_s: How long it took to get the credentials. That says nothing about the receiver.
         """
         took_s, load = now - began - hook_s, len(others) + 1
-        self._recent.append(_Success(now, took_s, sum(one < began - _REORDERED_S for one in others)))
+        self._recent.append(_Success(now, took_s, bisect_left(others, began - _REORDERED_S)))
         del self._recent[:-CONCURRENCY]
         self._waiting, self._timeouts, self._fallback = len(others), 0, CONCURRENCY
         if self._size < CONCURRENCY:
@@ -87,13 +95,13 @@ class Window:
                 self._fallback = self._bounded(capacity / 2)
 
     def unanswered(self, took_s: float) -> None:
-        """Record a request that ended without a response."""
+        """Record a request without a response. Once all that waited have timed out, the queue is confirmed (rule 2)."""
         self._timeouts += took_s >= _TIMEOUT_PART * self._timeout_s
         if self._timeouts >= max(_TIMEOUTS_MIN, self._waiting):
             self._size, self._fastest_s = self._fallback, math.inf
 
     def _step(self, took_s: float, load: int) -> float:
-        """Apply rule 4 to the success of one of *load* requests."""
+        """Return how much a reduced window grows, given the margin that one of *load* requests has left (rule 4)."""
         if took_s / load * CONCURRENCY < _QUICK_PART * self._timeout_s:
             return 1
         if took_s > (self._fastest_s + self._timeout_s) / 2:
@@ -102,6 +110,6 @@ class Window:
         return 1 / max(self._size, _SUCCESSES_MIN) if 2 * load > self.size else 0
 
     def _bounded(self, size: float) -> float:
-        """Apply rule 3."""
+        """Return *size*, or more if overtaken requests have shown that the receiver has several workers (rule 3)."""
         least = 1 + _PER_WORKER * max(one.overtaken for one in self._recent)
         return min(max(size, least), CONCURRENCY)
