@@ -13,10 +13,12 @@ Decisions about budgets: cluster-wide limits on a group of resources that use th
              was applied, so a cooldown is dropped only if another is certain to outlast it.
     Rule 6.  If the next holder may have to wait before it connects, the resource stays open in the meantime
              (`may_wait_to_connect`). The next holder is chosen first, as with overlap, and reports when it is ready.
-             Since protocol 3, a resource that is not open moves at once. Since protocol 9, a holder can ask for this
-             after its move has begun (`decide_postpone`).
+             A holder can also ask for this after its move has begun (`decide_postpone`). A resource that is not open
+             moves at once.
     Rule 7.  Third parties that limit by IP address need a per-node limit. Placement prefers nodes with room. A resource
              moves off a full node if another node has room.
+
+In rule 6, a holder cannot ask before protocol 9, and a resource that is not open waits too before protocol 3.
 """
 
 from __future__ import annotations

@@ -148,11 +148,10 @@ def decide_describe(state: State, command: Describe) -> Decision:
         Rule 1.  A node reports its capabilities in a separate command after each join, and whenever they change.
         Rule 2.  A node that has not reported may hold any resource, except one that requires labels: once other nodes
                  have reported theirs, it is not assumed to have them.
-        Rule 3.  Capabilities are stored by node name, until the next process reports different ones. Since protocol 3,
-                 that process gets no resource that requires labels before it has reported, because it may run
-                 elsewhere.
+        Rule 3.  Capabilities are stored by node name, until the next process reports different ones. That process gets
+                 no resource that requires labels before it has reported, because it may run elsewhere.
 
-    `placement.candidates` applies these rules.
+    `placement.candidates` applies these rules. Before protocol 3, it trusts the labels of the previous process.
     """
     node = current(state, command.node, command.incarnation)
     if isinstance(node, Rejected):

@@ -2,18 +2,20 @@
 Placement: assigns waiting resources to nodes, and moves resources to balance the load.
 
     Rule 1.  An unassigned resource goes to the least loaded node. Ties go to its previous holder, then to the node
-             with the fewest of its kind (since protocol 9), then by name. Names alone make a round robin, which gives
-             one of three nodes every websocket if each customer adds a websocket, a poll and a webhook.
+             with the fewest of its kind, then by name. Names alone make a round robin, which gives one of three nodes
+             every websocket if each customer adds a websocket, a poll and a webhook.
     Rule 2.  An assigned resource stays, unless its node stops, is drained or becomes ineligible, or a move improves the
              balance: see `rebalance`.
     Rule 3.  A resource that no node can hold waits, at no CPU cost: see `candidates`.
     Rule 4.  One step changes a limited number of assignments; `Place` continues with the rest.
     Rule 5.  Nothing is placed or moved during a recovery: see `recovery`.
     Rule 6.  For a new resource, one that was given up counts on the node that first gave it up, as in `rebalance`.
-             Otherwise rebalancing would soon move the new one. Since protocol 7.
+             Otherwise rebalancing would soon move the new one.
 
 The stages run after every command, each on the result of the previous one. `admit` runs as part of an add, so the first
 change of a new resource already has the holder that the stages would have chosen.
+
+Rule 6 applies since protocol 7. Before protocol 9, rule 1 ignores kinds.
 """
 
 from __future__ import annotations

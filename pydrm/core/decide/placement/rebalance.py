@@ -8,16 +8,18 @@ Selects the resources to move, to balance the load or because their node is no l
     Rule 3.  A resource that is being released counts as already placed. So no unnecessary moves are started, however
              many are in progress.
     Rule 4.  Each move improves the balance, so rebalancing ends, unless moves change the load. Moving a source can do
-             that, because the next node's release may list other resources. Since protocol 4, a source is never moved.
-    Rule 5.  A handler can add and remove resources too. Since protocol 4, a resource does not return to a node that
-             rebalancing has taken it from twice, until it has moved for another reason.
-    Rule 6.  Since protocol 6, it doesn't matter where a resource that was given up is being tried. A move must improve
-             the balance of the other resources, and also the balance with each such resource on the node that first
-             gave it up. An outage doesn't change the latter, but a join does.
-    Rule 7.  Since protocol 9, among resources of equal weight, a move takes the kind whose spread it improves most.
-             Otherwise a new node would get only the kind that was added last. An uneven kind never causes a move.
+             that, because the next node's release may list other resources. So a source is never moved.
+    Rule 5.  A handler can add and remove resources too. So a resource does not return to a node that rebalancing has
+             taken it from twice, until it has moved for another reason.
+    Rule 6.  It doesn't matter where a resource that was given up is being tried. A move must improve the balance of the
+             other resources, and also the balance with each such resource on the node that first gave it up. An outage
+             doesn't change the latter, but a join does.
+    Rule 7.  Among resources of equal weight, a move takes the kind whose spread it improves most. Otherwise a new node
+             would get only the kind that was added last. An uneven kind never causes a move.
 
 `placement.balance` decides when this runs.
+
+Rule 5 and the exemption of sources apply since protocol 4, rule 6 since protocol 6, and rule 7 since protocol 9.
 """
 
 from __future__ import annotations

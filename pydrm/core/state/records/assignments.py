@@ -85,8 +85,8 @@ class Assignment(msgspec.Struct, frozen=True, gc=False, array_like=True):
         ticket: WAITING only: its place in the queue, from the same counter as the tokens.
         previous: WAITING: the last holder, which wins ties in placement. In other phases: the node that an operator
             moved or is moving it from, which exempts it from rebalancing.
-        failed: Incarnations that gave up on it since it was last stably open, newest last.
-            Since protocol 6 the first one stays first, negated if it is listed again later or no longer counts.
+        failed: Incarnations that gave up on it since it was last stably open, newest last. The first one stays first,
+            negated if it is listed again later or no longer counts. Before protocol 6, it is treated like the others.
         group: The group whose budget the current holder uses. Changes take effect like changes of the weight.
     """
 
