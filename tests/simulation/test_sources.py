@@ -29,10 +29,6 @@ def fetcher(cluster: SimulatedCluster) -> str:
     return str(newest.host.name)
 
 
-def other_than(cluster: SimulatedCluster, name: str) -> str:
-    return next(other for other in cluster.nodes if other != name)
-
-
 def change(cluster: SimulatedCluster, id: str) -> int:
     """
     Put a new version of *id* in the list, or remove it if it is a transient entry that was listed. Return the serial
