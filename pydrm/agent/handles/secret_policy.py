@@ -3,7 +3,8 @@ Restricts which environment variables and files on this node definitions may ref
 
 A definition references secrets as `{env:NAME}` and `{file:PATH}`, and also names the host that they are sent to.
 Without a restriction, anyone who can add resources could send any variable or file of the holder's process to their own
-host. The policy is checked before any handler runs, because every kind may resolve references.
+host. The policy is checked before any handler runs, because every kind may resolve references. It is checked again
+whenever a secret is read, which doesn't depend on how a kind parses its fields, and notices a symlink that has changed.
 """
 
 from __future__ import annotations
@@ -11,8 +12,8 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from contextvars import ContextVar
 from pathlib import Path
+from weakref import WeakKeyDictionary
 
 import msgspec
 
@@ -50,10 +51,14 @@ class SecretPolicy(msgspec.Struct, frozen=True):
     def problem(self, resource: Resource) -> str:
         """Return why *resource* must not be opened on this node, or "" if it is allowed. May block on file I/O."""
         for source, name in _references(dict(resource.fields)):
-            problem = self.variable_problem(name) if source == "env" else self.file_problem(name)
-            if problem:
-                return f"{{{source}:{name}}} {problem}"
+            if problem := self.reference_problem(source, name):
+                return problem
         return ""
+
+    def reference_problem(self, source: str, name: str) -> str:
+        """Return why `{source:name}` must not be read, or "" if it is allowed. May block on file I/O."""
+        problem = self.variable_problem(name) if source == "env" else self.file_problem(name)
+        return f"{{{source}:{name}}} {problem}" if problem else ""
 
     def variable_problem(self, name: str) -> str:
         """Return why the variable *name* must not be read, or "" if it is allowed."""
@@ -78,8 +83,16 @@ class SecretPolicy(msgspec.Struct, frozen=True):
         return "may not be read here: readable_directories does not allow it"
 
 
-# The policy of the node that runs the current handler, for secret files that a definition names by a plain path.
-current_policy: ContextVar[SecretPolicy] = ContextVar("pydrm_secret_policy", default=SecretPolicy())  # noqa: B039 (frozen)
+_UNLIMITED = SecretPolicy()
+
+# A context variable would not reach tasks that the handler didn't start, such as a webhook's test. It would also be
+# inherited by another manager that a callback starts.
+_policies: WeakKeyDictionary[Hold, SecretPolicy] = WeakKeyDictionary()
+
+
+def policy_of(hold: Hold | None) -> SecretPolicy:
+    """Return the policy of the node that runs the handler of *hold*. May be called on any thread."""
+    return _UNLIMITED if hold is None else _policies.get(hold, _UNLIMITED)
 
 
 class Guarded:
@@ -102,8 +115,7 @@ class Guarded:
         if problem:
             # Temporary, because another node may have other limits.
             raise Temporary(f"{problem} on node {hold.node!r}")
-        # Each handler has its own task, and so its own context.
-        current_policy.set(self._readable)
+        _policies[hold] = self._readable
         await self._kind.run(hold)
 
 

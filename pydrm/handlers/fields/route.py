@@ -18,8 +18,8 @@ from pydrm.core.state.records.resource import Json, Resource
 from pydrm.handlers.fields.address_guard import AddressGuard
 from pydrm.handlers.fields.reader import FieldReader, InvalidField, Read, Values, read_held
 from pydrm.handlers.fields.secrets import Secrets, is_reference
-from pydrm.handlers.fields.table import Field, lenient
-from pydrm.handlers.fields.template import is_in_template, quoted, render
+from pydrm.handlers.fields.table import Field, is_in_template, lenient
+from pydrm.handlers.fields.template import quoted, render
 
 # A proxy URL, True to use the proxy from the environment, or None for no proxy.
 ProxySetting = str | Literal[True] | None

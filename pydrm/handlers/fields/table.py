@@ -27,7 +27,7 @@ import attrs
 
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.handlers.fields.reader import COMMON_FIELDS, FieldReader, InvalidField, Read
-from pydrm.handlers.fields.template import TemplateError, is_in_template
+from pydrm.handlers.fields.template import TemplateError, fields_in
 from pydrm.kinds.described import DescribedResource, fields_of, is_argument
 from pydrm.kinds.http_poll import HttpPoll
 from pydrm.kinds.http_stream import HttpStream
@@ -39,6 +39,12 @@ from pydrm.text.parsing import whole
 _KINDS: tuple[type[DescribedResource], ...] = (Websocket, HttpPoll, RedisStream, RedisPubsub, Webhook, HttpStream)
 
 _COMMON_NUMBERS = {"weight", "priority", "give_up_after"}
+
+# The fields that are templates in each kind that has them. A webhook's only template is `proxy`.
+_TEMPLATE_FIELDS = (
+    *("url", "headers", "body", "subscribe", "unsubscribe", "proxy"),
+    *("username", "password", "channels", "patterns", "sharded", "streams", "start"),
+)
 
 # The minimum similarity, according to `difflib`, for a name to count as a typo.
 _TYPO_RATIO = 0.8
@@ -151,6 +157,21 @@ class FieldTable:
                 typos += 1
                 if not is_in_template(resource, name):
                     yield f"ignoring unknown field {name!r}; did you mean {suggestion!r}?"
+
+
+def is_in_template(resource: Resource, name: str) -> bool:
+    """
+    Return whether a template of *resource* inserts the field *name*.
+
+    Text that is never rendered doesn't count. It may come from a customer, who could otherwise turn off an option by
+    writing "{proxy}" in a URL.
+    """
+    templates = ("proxy",) if resource.kind == Webhook.KIND else _TEMPLATE_FIELDS
+    return any(
+        name in fields_in(value)
+        for field, value in resource.fields.items()
+        if field in templates and has_field(resource.kind, field)
+    )
 
 
 def _value(resource: Resource, name: str) -> Json:

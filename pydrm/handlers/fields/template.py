@@ -122,15 +122,8 @@ class TemplateValues(Mapping[str, str]):
 
 def expansion_warning(resource: Resource) -> str:
     """Return a warning if the strings in *resource*, taken as templates, insert too much; otherwise ""."""
-    inserted, pending = 0, list(resource.fields.values())
-    while pending:
-        value = pending.pop()
-        if isinstance(value, (list, dict)):
-            pending += value.values() if isinstance(value, dict) else value
-        elif isinstance(value, str):
-            with contextlib.suppress(TemplateError):
-                fields = (resource.get(name.removeprefix(FIELD_PREFIX)) for name in names_in(value))
-                inserted += sum(len(field) for field in fields if isinstance(field, str))
+    fields = map(resource.get, fields_in(dict(resource.fields)))
+    inserted = sum(len(field) for field in fields if isinstance(field, str))
     return f"{_TOO_LARGE}, so the resource will fail to open" if inserted > INSERTED_CHARACTERS_MAX else ""
 
 
@@ -247,11 +240,14 @@ def names_in(template: str) -> list[str]:
     return [name for _, name in template_parts(template) if name is not None]
 
 
-def is_in_template(resource: Resource, name: str) -> bool:
-    """Return whether a template in *resource* appears to use the field *name*."""
-    # `repr` leaves placeholders intact, even in nested values.
-    shown = repr(resource.fields)
-    return f"{{{name}}}" in shown or f"{{{FIELD_PREFIX}{name}}}" in shown
+def fields_in(template: Json) -> Iterator[str]:
+    """Yield the name in each `{name}` and `{field:name}` in the strings of *template*, except in malformed ones."""
+    if isinstance(template, (list, dict)):
+        for item in template.values() if isinstance(template, dict) else template:
+            yield from fields_in(item)
+    elif isinstance(template, str):
+        with contextlib.suppress(TemplateError):
+            yield from [name.removeprefix(FIELD_PREFIX) for name in names_in(template)]
 
 
 # Cached because each template is parsed twice, for secrets and for rendering, and many resources may share it.
@@ -263,11 +259,15 @@ def template_parts(template: str) -> tuple[tuple[str, str | None], ...]:
     except ValueError as error:
         raise TemplateError(f"{error}; write {{{{ or }}}} for a brace") from None
     named = tuple((literal, _name(name, form, conversion)) for literal, name, form, conversion in parts)
-    # Python's parser drops "!" and a NUL after a name, so it can find a reference that the secret policy doesn't.
-    secrets = {name for _, name in named if name is not None and name.startswith(_SECRETS)}
-    if secrets and not secrets.issubset(map(":".join, REFERENCE.findall(template))):
-        raise TemplateError("a secret reference must not have a conversion; write {{ for a brace")
+    _reject_hidden_references(template, [name for _, name in named if name is not None])
     return named
+
+
+def _reject_hidden_references(template: str, names: list[str]) -> None:
+    # Python's parser drops "!" and a NUL after a name, so it can find a reference that the secret policy doesn't.
+    secrets = {name for name in names if name.startswith(_SECRETS)}
+    if secrets and (hidden := secrets.difference(map(":".join, REFERENCE.findall(template)))):
+        raise TemplateError(f"the secret reference {min(hidden)!r} must not have a conversion; write {{{{ for a brace")
 
 
 def _name(name: str | None, form: str | None, conversion: str | None) -> str | None:

@@ -71,7 +71,7 @@ class GuardedConnection(Connection):
 
     async def _connect(self) -> None:
         target = self._target
-        tls = await _tls.of(**target.route.tls_files) if target.secure else None
+        tls = await _tls.of(self._hold, **target.route.tls_files) if target.secure else None
         sock = await dial(self._hold, target.host, target.port, timeout_s=self._timeout_s, shared=self._shared)
         try:
             # As `asyncio.open_connection` does, with another protocol.

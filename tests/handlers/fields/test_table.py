@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
+from collections import defaultdict
 from typing import Any
 
 import pytest
 
 from pydrm import InvalidResource, Resource, ResourceManager, Websocket
 from pydrm.handlers.fields.reader import FieldReader, duration, whole_number
-from pydrm.handlers.fields.table import Field, FieldTable
+from pydrm.handlers.fields.table import _KINDS, Field, FieldTable, built_in_fields, is_in_template
 from pydrm.handlers.http_poll.kind import HttpPollKind
 from pydrm.handlers.redis.pubsub import RedisPubsubKind
 from pydrm.handlers.redis.stream import RedisStreamKind
@@ -91,3 +93,21 @@ def test_a_new_field_stays_strict_after_add_converts_a_duration(fields, monkeypa
     builder.validate(plain(**fields))
     with pytest.raises(InvalidResource, match="'max_age': must be a duration"):
         builder.validate(typed(**fields))
+
+
+@pytest.mark.parametrize("kind", _KINDS)
+def test_exactly_the_fields_that_a_kind_renders_count_as_templates(kind):
+    rows = ResourceManager(cluster="c", node="a")._kinds.get(kind.KIND).table.rows
+
+    def is_rendered(name):
+        values = defaultdict(str)
+        for value in ("{own}", {"Name": "{own}"}):
+            with contextlib.suppress(ValueError):
+                rows[name].read(value, values)
+        return "own" in values
+
+    counted = {
+        name for name in built_in_fields() if is_in_template(Resource("r", kind=kind.KIND, **{name: "{own}"}), "own")
+    }
+
+    assert counted == set(filter(is_rendered, rows))
