@@ -160,6 +160,9 @@ def _chosen_in(url_field: str, resource: Resource, defaults: Mapping[str, Json])
                     raise _redirects(resource, field)
             elif any(character in text for character in ("/?#\\" if in_login else "/?#\\@,")):
                 raise _redirects(resource, field)
+            elif "[" in text and not in_login and not right.startswith(","):
+                # Older patch releases of Python ignore the rest of a host beside brackets.
+                raise _redirects(resource, field)
             is_fixed = False
         before += text
     return chosen

@@ -88,7 +88,7 @@ async def follow_redirects(
         if hops > REDIRECTS_MAX:
             raise UnusableResponse(f"more than {REDIRECTS_MAX} redirects", _NOT_FOLLOWED)
         responded, request = request.url, redirected(request, response, has_certificate=has_certificate)
-        _store_cookies(cookies.setdefault(server_of(as_sent(responded)), {}), response)
+        _store_cookies(cookies.setdefault(server_of(responded), {}), response)
         headers = _with_cookies(request.headers, cookies.get(server_of(request.url), {}))
         if url_digest(request.url) == validated_at:
             headers = {**headers, **conditions}
@@ -121,7 +121,7 @@ def redirected(request: Request, response: ResponseHead, *, has_certificate: boo
     try:
         url = as_sent(_location(request.url, response))
         parts = checked_url(url, (plain, secure), shown="")
-        origin = server_of(as_sent(request.url))
+        origin = server_of(request.url)
     except (InvalidField, ValueError):
         raise not_followed(f"it is not a valid {plain}:// or {secure}:// URL") from None
     if "@" in parts.netloc:
@@ -143,7 +143,7 @@ def redirected(request: Request, response: ResponseHead, *, has_certificate: boo
 
 def redirect_note(requested: str, responded: str) -> str:
     """Return text to append to an error if a request for one URL ended at another origin, or else ""."""
-    if responded in ("", requested) or server_of(responded) == server_of(as_sent(requested)):
+    if responded in ("", requested) or server_of(responded) == server_of(requested):
         return ""
     parts = urlsplit(responded)
     return f", after a redirect to {parts.scheme}://{parts.netloc}, which gets no credentials; use its URL instead"

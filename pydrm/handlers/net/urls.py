@@ -52,9 +52,10 @@ def ascii_host(host: str) -> str:
 
 
 def server_of(url: str) -> tuple[str, str | None, int | None]:
-    """Return the normalized scheme, host and port of *url*. Raises ValueError."""
-    parts = urlsplit(url)
-    return parts.scheme, parts.hostname, parts.port or _DEFAULT_PORTS.get(parts.scheme)
+    """Return the scheme, host and port that a request for *url* is sent to. Raises ValueError."""
+    # `urlsplit` alone only converts a host to lower case, which makes some different non-ASCII names equal.
+    parts = urlsplit(as_sent(url) if _BEYOND_AUTHORITY.match(url) else url)
+    return parts.scheme, parts.hostname, _DEFAULT_PORTS.get(parts.scheme) if parts.port is None else parts.port
 
 
 def linked_url(page: str, reference: str) -> str:
