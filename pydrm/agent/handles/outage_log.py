@@ -18,8 +18,10 @@ from collections.abc import Hashable, Mapping
 
 import attrs
 
+from pydrm.agent.handles.traits import traits_of
 from pydrm.agent.local_node import LocalNode
 from pydrm.core.state.records.assignments import Condition, Phase
+from pydrm.core.state.records.failures import Scope
 from pydrm.system.log import event, get_logger
 from pydrm.text.plural import counted
 
@@ -90,21 +92,23 @@ class OutageLog:
         self._timer = asyncio.get_running_loop().call_later(_CHECK_S, self._check, context=contextvars.Context())
 
     def _check(self) -> None:
-        ended, level = {}, logging.INFO
-        for name, outage in list(self._outages.items()):
+        for outage in self._outages.values():
             outage.resources = {one: ways for one, ways in outage.resources.items() if self._is_failing(one)}
-            if not outage.resources and (self._outages.pop(name).unlogged or outage.is_counted):
-                ended[name] = outage.unlogged
-                level = logging.WARNING if outage.is_counted else level
-        if ended:
-            extra = event("outage.ended", node=self._node.name)
-            logger.log(level, "no longer failing: %s", _listed(ended, "unlogged failure"), extra=extra)
+        ended = [(name, self._outages.pop(name)) for name, one in list(self._outages.items()) if not one.resources]
+        # A line names only a few, so a brief outage must not take the place of one that was counted.
+        self._log_end(logging.WARNING, {name: one.unlogged for name, one in ended if one.is_counted})
+        self._log_end(logging.INFO, {name: one.unlogged for name, one in ended if one.unlogged and not one.is_counted})
         self._recent.clear()
         self._timer = None
         if self._outages:
             self._check_later()
             if self._node.clock.now() >= self._count_at:
                 self._count()
+
+    def _log_end(self, level: int, unlogged: Mapping[str, int]) -> None:
+        if unlogged:
+            extra = event("outage.ended", node=self._node.name)
+            logger.log(level, "no longer failing: %s", _listed(unlogged, "unlogged failure"), extra=extra)
 
     def _count(self) -> None:
         failing = {name: len(outage.resources) for name, outage in self._outages.items()}
@@ -121,8 +125,13 @@ class OutageLog:
 
     def _is_failing(self, resource: str) -> bool:
         state = self._node.cluster.state
-        if resource in state.failing or resource in state.quarantined or resource in self._recent:
+        if resource in state.quarantined or resource in self._recent:
             return True
+        if (failing := state.failing.get(resource)) is not None:
+            # A source that only skips entries or withholds removals has fetched its list, so its server is back.
+            record = state.records.get(resource)
+            is_source = record is not None and traits_of(record.definition.kind).is_source
+            return not (is_source and failing.scope is Scope.CALLBACK)
         # Before protocol 5, the cluster has no record of the failure itself.
         if (assignment := state.assignments.get((resource, 0))) is None or assignment.phase is Phase.SUSPENDED:
             return False

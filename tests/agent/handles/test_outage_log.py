@@ -60,3 +60,15 @@ def test_quarantine_is_logged_once_per_outage(caplog):
         log.tell(0, at_once=True)
 
     assert [record.token for record in caplog.records] == [0, 3]
+
+
+@in_virtual_time
+async def test_end_of_a_brief_outage_is_no_warning(caplog):
+    caplog.set_level(logging.INFO, "pydrm")
+    provider = Provider(responding(500))
+    provider.add("r")
+    await asyncio.sleep(3)
+    provider.script = working
+    await asyncio.sleep(90)
+
+    assert [one.levelname for one in caplog.records if one.event_name.startswith("outage.")] == ["INFO"]
