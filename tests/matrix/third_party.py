@@ -8,6 +8,7 @@ import contextlib
 from aiohttp import web
 
 SIGNING_KEY = "whsec_" + "A" * 32
+RETRY_AFTER_S = 600
 
 
 class ThirdParty:
@@ -27,13 +28,13 @@ class ThirdParty:
         self.before_response = lambda has_left: asyncio.sleep(0)
         self._connections = set()
 
-    async def start(self):
+    async def start(self, port=0):
         """Listen, and return the fields of a resource that uses this server."""
         if self.kind.startswith("redis"):
-            self._server = await asyncio.start_server(self._serve_redis, "127.0.0.1", 0)
+            self._server = await asyncio.start_server(self._serve_redis, "127.0.0.1", port)
         else:
             factory = web.Server(self._serve_http, access_log=None)
-            self._server = await asyncio.get_running_loop().create_server(factory, "127.0.0.1", 0)
+            self._server = await asyncio.get_running_loop().create_server(factory, "127.0.0.1", port)
         scheme, fields = {
             "websocket": ("ws", {"decode": "json"}),
             "http_stream": ("http", {"decode": "json"}),
@@ -65,7 +66,8 @@ class ThirdParty:
         transport = request.transport
         number = await self._admit(transport, transport.is_closing)
         if self.status != 200:
-            return web.Response(status=self.status, headers={"Retry-After": "600"} if self.status == 429 else {})
+            headers = {"Retry-After": str(RETRY_AFTER_S)} if self.status == 429 else {}
+            return web.Response(status=self.status, headers=headers)
         if request.headers.get("Authorization") != self.password:
             return web.Response(status=401)
         self.accepted.append(self.password)
@@ -76,7 +78,7 @@ class ThirdParty:
         response.content_type = "text/event-stream"
         with contextlib.suppress(ConnectionError, AssertionError):  # the client has left
             await response.prepare(request)
-            reading = asyncio.ensure_future(response.receive() if is_socket else asyncio.Event().wait())
+            reading = asyncio.ensure_future(response.receive() if is_socket else asyncio.Future())
             while not reading.done() and not transport.is_closing():
                 await (response.send_str(str(number)) if is_socket else response.write(b"data: %d\n\n" % number))
                 number = 2
