@@ -9,10 +9,9 @@ full first page of a list that has grown, so it is fetched unconditionally as of
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import json
 import re
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from hashlib import blake2b
 from math import inf
@@ -40,6 +39,7 @@ from pydrm.handlers.net.urls import without_query
 from pydrm.sources.fetching import UNCONDITIONAL, Api, FetchedList, Fetcher, printable, unusable
 from pydrm.sources.formats.chunked_json import UNCHUNKED_BYTES_MAX
 from pydrm.sources.http.page import Page, format_of, read_page
+from pydrm.sources.http.path_tokens import path_tokens_redacted
 from pydrm.sources.http.request import HttpRequest, NoNextPage, next_link, next_url
 from pydrm.sources.http.secret import revealed
 from pydrm.sources.http.unread_pages import unread_pages_warning
@@ -54,10 +54,6 @@ if TYPE_CHECKING:
 POLL_S = 60.0
 
 _CONTENT_RANGE = re.compile(r"(\d{1,18})-(\d{1,18})/(\d{1,18})")
-
-# Long words that look random: unlike in "customers_export_2026", a letter follows a digit, or there is no separator.
-_TOKEN = re.compile(r"(?<![\w-])(?=[\w-]*\d[A-Za-z]|[A-Za-z\d]{24})[\w-]{16,}")
-_PLACEHOLDER = re.compile(r"\{[^{}]*\}")
 
 # Requests a URL, with a limit on the size of its body.
 _Send = Callable[[str, int, Validators], Awaitable[HttpResponse]]
@@ -101,7 +97,7 @@ class _HttpFetcher:
         await self._use(await Route.held(self._hold))
         secrets = Secrets(found)
         # The URL path may contain a secret, and a response may echo one.
-        with _without_path_tokens(self._request.url), secrets.redacted():
+        with path_tokens_redacted(self._request.url), secrets.redacted():
             self._cache.begin(unconditional=known is UNCONDITIONAL)
             return await self._fetch(known, url, partial(self._send, headers, body), secrets)
 
@@ -139,14 +135,17 @@ class _HttpFetcher:
             if at is not None and (at in pages or len(pages) == request.pages_max):
                 why = "was already fetched" if at in pages else "exceeds max_pages"
                 raise unusable(f"the page after page {len(pages)} {why}; an incomplete list is not used")
-        unread = unread_pages_warning(request, page.document) if len(pages) == 1 else ""
+        warnings = [page.warning for page, _ in pages.values() if page.warning][:1]
+        if len(pages) == 1:
+            link_header = all_lines(response.headers, "Link")
+            warnings.append(unread_pages_warning(request, response.url or url, link_header, page.document))
         return FetchedList(
             [entry for page, _ in pages.values() for entry in page.entries],
             self._validators_to_save([cached for _, cached in pages.values()], known),
             secrets,
             all(page.is_complete for page, _ in pages.values()),
             [entry for page, _ in pages.values() for entry in page.open_entries],
-            next((page.warning for page, _ in pages.values() if page.warning), unread),
+            "; ".join(filter(None, warnings)),
         )
 
     async def _request_page(self, url: str, bytes_max: int, send: _Send, secrets: Secrets) -> HttpResponse:
@@ -309,15 +308,3 @@ def _is_partial(response: HttpResponse) -> bool:
     if covered is None:
         return response.status == 206
     return int(covered[2]) - int(covered[1]) + 1 < int(covered[3])
-
-
-@contextlib.contextmanager
-def _without_path_tokens(template: str) -> Iterator[None]:
-    """Redact the tokens in a URL's path from errors. The link to a published spreadsheet, for one, is a credential."""
-    try:
-        yield
-    except Temporary as error:
-        path = _PLACEHOLDER.sub(" ", template).partition("?")[0].split("://", 1)[-1].partition("/")[2]
-        for token in _TOKEN.findall(path):
-            error.args = (str(error).replace(token, "{redacted}"),)
-        raise

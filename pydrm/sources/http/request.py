@@ -102,13 +102,7 @@ def next_url(request: HttpRequest, first: str, current: str, link: str, content:
         NoNextPage: The URL of the next page is malformed, or is on another server, which must not receive this source's
             headers.
     """
-    named: object = link
-    if request.next:
-        named = content
-        for name in request.next:
-            named = named.get(name) if isinstance(named, Mapping) else None
-        if named is None and isinstance(content, Mapping):
-            named = content.get(".".join(request.next))  # such as "@odata.nextLink"
+    named = member_at(content, request.next) if request.next else link
     if named in (None, "", False):
         return None
     if isinstance(named, bool) or not isinstance(named, (str, int)):
@@ -123,6 +117,18 @@ def next_url(request: HttpRequest, first: str, current: str, link: str, content:
     if elsewhere:
         raise NoNextPage(f"the next page is on another server, at {without_query(url)}")
     return _same_user(url, first)
+
+
+def member_at(content: object, path: Sequence[str], default: object = None) -> object:
+    """Return the value at *path*. If there is none, its dots may be part of one name, as in "@odata.nextLink"."""
+    if not isinstance(content, Mapping):
+        return default
+    value: object = content
+    for name in path:
+        if not isinstance(value, Mapping) or name not in value:
+            return content.get(".".join(path), default)
+        value = value[name]
+    return value
 
 
 def _same_user(url: str, first: str) -> str:

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import islice
 
-from pydrm.sources.http.request import HttpRequest
+from pydrm.sources.http.request import HttpRequest, member_at, next_link
 
 _HAS_MORE = re.compile(r"(?i)(has_?)?more|has_?next(_?page)?")
 _IS_LAST = re.compile(r"(?i)(is_?)?last(_?page)?|end_of_stream")
@@ -17,26 +18,33 @@ _NEXT = re.compile(r"(?i)(@?odata\.|__)?next(_?(page|records))?(_?(link|ur[il]|t
 
 # The objects that describe a page. Others may be large, or keyed by id.
 _ABOUT_PAGE = re.compile(r"(?i)_?links|(response_)?meta(data)?|pag(es|ing|ination|e_?info)")
+
+# The search runs on the event loop, and the server chooses the size of a page.
 _DEPTH_MAX = 5
+_MEMBERS_MAX = 1000
+
+_MISSING = object()
 
 
-def unread_pages_warning(request: HttpRequest, content: object) -> str:
-    """Return a warning if *content*, the only page that was read, seems to announce another; otherwise ""."""
-    if request.pages_max == 1:
+def unread_pages_warning(request: HttpRequest, url: str, link_header: str, content: object) -> str:
+    """Return a warning if the only page that was read, from *url*, seems to announce another; otherwise ""."""
+    # If `next` matches a member, even an empty one, it isn't mistyped.
+    if request.pages_max == 1 or (request.next and member_at(content, request.next, _MISSING) is not _MISSING):
         return ""
-    found = ""
-    for path, value in _members(content, request.list):
-        name = path[-1]
-        # Some APIs send a cursor even with the last page, so a flag or the source's own `next` overrules it.
-        is_last = (value is False and _HAS_MORE.fullmatch(name)) or (value is True and _IS_LAST.fullmatch(name))
-        if is_last or path == request.next:
-            return ""
-        has_more = (value is True and _HAS_MORE.fullmatch(name)) or (value is False and _IS_LAST.fullmatch(name))
-        if has_more or (_NEXT.fullmatch(name) and (any(value.values()) if isinstance(value, Mapping) else value)):
-            found = found or ".".join(path)
-    return found and (
-        f"only the first page is used, but {found!r} announces more, whose resources are removed or never added; "
-        "check `next`, or set max_pages=1 if that is intended"
+    members = list(islice(_members(content, request.list), _MEMBERS_MAX))
+    # Some APIs send a cursor or a link even with the last page, so a flag overrules them.
+    if any(_has_more(path[-1], value) is False for path, value in members):
+        return ""
+    if _links_to_next(link_header, url):
+        sign, advice = "its Link header", "remove `next` to follow that header"
+    elif found := [path for path, value in members if _has_more(path[-1], value) or _is_cursor(path[-1], value)]:
+        # The order of the members may vary, and each new text would be logged.
+        sign, advice = repr(".".join(min(found))), "check `next`" if request.next else "set `next`"
+    else:
+        return ""
+    return (
+        f"only the first page is read, but {sign} announces more; resources on later pages are removed or never added; "
+        f"{advice}, or set max_pages=1 if one page is intended"
     )
 
 
@@ -50,3 +58,24 @@ def _members(
             yield (*path, name), value
             if name in to_list or _ABOUT_PAGE.fullmatch(name):
                 yield from _members(value, to_list, (*path, name))
+
+
+def _has_more(name: str, value: object) -> bool | None:
+    """Return whether a flag says that more pages follow, or None if the member is no such flag."""
+    if not isinstance(value, bool):
+        return None
+    if _HAS_MORE.fullmatch(name):
+        return value
+    return not value if _IS_LAST.fullmatch(name) else None
+
+
+def _links_to_next(link_header: str, url: str) -> bool:
+    try:
+        return bool(next_link(link_header, url))
+    except ValueError:
+        return False  # a source with `next` doesn't depend on the header
+
+
+def _is_cursor(name: str, value: object) -> bool:
+    """Return whether the member names a next page, directly or in an object such as {"href": ...}."""
+    return bool(_NEXT.fullmatch(name) and (any(value.values()) if isinstance(value, Mapping) else value))

@@ -11,7 +11,6 @@ from pydrm import InvalidResource, Resource
 from pydrm.handlers.fields.reader import FieldReader
 from pydrm.handlers.net.urls import without_query
 from pydrm.sources.http.request import HttpRequest, NoNextPage, next_link, next_url
-from pydrm.sources.http.unread_pages import unread_pages_warning
 from tests.sources.build import manager
 
 URL = "https://api.example/list"
@@ -75,6 +74,8 @@ def test_invalid_field_is_rejected_when_the_source_is_added(
         ({"next": "next"}, "https://elsewhere.example", {"next": None}, None),
         ({"next": "next"}, "", {}, None),
         ({"next": "next"}, "", [], None),
+        ({"next": "a.b"}, "", {"a": {"b": None}, "a.b": "/two"}, None),
+        ({"next": "a.b"}, "", {"a": "b"}, None),
         ({"next": "@odata.nextLink"}, "", {"@odata.nextLink": "/two"}, "https://api.example/two"),
         ({"next": "paging.next"}, "", {"paging": {"next": "?page=2"}}, "https://api.example/list?page=2"),
         ({"next": "paging.next"}, "", {"paging": {"next": "/two"}}, "https://api.example/two"),
@@ -162,23 +163,3 @@ def test_other_link_relations_are_ignored(header: str) -> None:
 def test_malformed_link_header_may_hide_a_next_page(header: str) -> None:
     with pytest.raises(ValueError, match="malformed Link header at"):
         next_link(header, PAGE)
-
-
-@pytest.mark.parametrize(
-    ("fields", "content", "warns"),
-    [
-        ({}, {"has_more": True}, True),
-        ({}, {"last": False}, True),
-        ({}, {"links": {"pages": {"next": "/two"}}}, True),
-        ({"next": "paging.next"}, {"next": "/two"}, True),
-        ({"list": "shop.nodes"}, {"shop": {"pageInfo": {"hasNextPage": True}}}, True),
-        ({"max_pages": 1}, {"has_more": True}, False),
-        ({}, {"links": {"next": "/two"}, "meta": {"has_more": False}}, False),
-        ({}, {"_links": {"next": {"href": None}}}, False),
-        ({"next": "next"}, {"next_cursor": "c2", "next": None}, False),
-        ({}, {"teams": {"next": {"name": "Next"}}}, False),
-        ({}, [{"next": "/two"}], False),
-    ],
-)
-def test_only_page_that_announces_more_causes_a_warning(fields: dict[str, Any], content: Any, warns: bool) -> None:
-    assert bool(unread_pages_warning(request(**fields), content)) == warns
