@@ -25,6 +25,8 @@ class Provider:
         self.lifetimes = defaultdict(lambda: 3600)  # of access tokens, in seconds
         self.revoked, self.rate_limited, self.dead_receivers = set(), set(), set()
         self.outage = None  # "fails" or "hangs", for all new requests
+        self.grace_period = 0  # how long a refresh token still works after its first use, in seconds
+        self._used_at = {}  # by refresh token
         self._tokens = {}
         self._wakeups = defaultdict(set)
 
@@ -61,13 +63,17 @@ class Provider:
         return web.Response(status=500) if self.outage else await handler(request)
 
     async def _token(self, request):
-        account = int((await request.post())["refresh_token"].removeprefix("refresh-"))
-        if account in self.revoked:
+        """Accept any unused "refresh-ACCOUNT" or "refresh-ACCOUNT-SUFFIX", and replace it."""
+        old, now = (await request.post())["refresh_token"], time.monotonic()
+        account = int(old.split("-")[1])
+        is_spent = old in self._used_at and now >= self._used_at[old] + self.grace_period
+        if is_spent or account in self.revoked:
             self.rejections[account].append(400)
             return web.json_response({"error": "invalid_grant"}, status=400)
-        token = secrets.token_hex()
-        self._tokens[token] = account, time.monotonic() + self.lifetimes[account]
-        return web.json_response({"access_token": token, "expires_in": self.lifetimes[account]})
+        self._used_at.setdefault(old, now)
+        token, new = secrets.token_hex(), f"refresh-{account}-{secrets.token_hex()}"
+        self._tokens[token] = account, now + self.lifetimes[account]
+        return web.json_response({"access_token": token, "expires_in": self.lifetimes[account], "refresh_token": new})
 
     async def _stream(self, request):
         account, expires_at = self._tokens.get(request.headers["Authorization"].removeprefix("Bearer "), (None, 0))

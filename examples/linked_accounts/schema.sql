@@ -4,7 +4,8 @@ create table links (
     webhook_url text not null,
     webhook_secret text not null,
     position bigint not null default 0, -- the sequence number of the newest stored event
-    fence bigint not null default 0 -- the highest fencing token that has stored one
+    fence bigint not null default 0, -- the highest fencing token that has stored one
+    linked_with text -- the refresh token of the latest PUT, which the provider may have replaced since
 );
 
 create table events (

@@ -222,6 +222,8 @@ async def running(directory: Path, database: Server) -> AsyncIterator[Service]:
     # uvicorn closes idle connections, which a client that reuses them may notice too late.
     connector = aiohttp.TCPConnector(force_close=True)
     async with Provider().serve() as provider, aiohttp.ClientSession(connector=connector) as http:
+        # No app can keep a single-use refresh token through every crash and restore. The example's own tests use those.
+        provider.grace_period = 3600
         with Ports() as ports, Forks(*MODULES, templates=1) as forks, contextlib.ExitStack() as stack:
             peers = {name: f"127.0.0.1:{ports.reserve()}" for name in NAMES}
             settings = {
