@@ -1,35 +1,45 @@
-"""Warns when a group's `sessions_per_day` run out."""
+"""
+Warns when a group's `sessions_per_day` run out.
+
+Failed attempts count, so a short outage can use them up. The resources then only wait, and would log nothing.
+"""
 
 from __future__ import annotations
+
+from shlex import quote
 
 from pydrm.core.state.records.budgets import Budget
 from pydrm.system.log import event, get_logger
 
 logger = get_logger("pydrm.agent.budgets")
 
-# The part of the sessions at which the first warning is logged.
-_LOW = 0.8
+_LOW_PERCENT = 80
+
+_USAGE = "the budget %s has used %d of its %d sessions_per_day, counting failed attempts"
+_LOW = f"{_USAGE}; at the limit, its resources cannot connect for up to 25 hours"
+_USED = (
+    f"{_USAGE}; its resources cannot connect for up to 25 hours. If the provider allows more, run "
+    "`pydrm budgets set %s --sessions-per-day N` with the budget's other limits, or call `drm.budgets.set`"
+)
 
 
 class SessionWarnings:
     def __init__(self) -> None:
-        # For each group with few sessions: whether it had any left at its last change.
-        self._had_any: dict[str, bool] = {}
+        self._low: set[str] = set()
+        self._used_up: set[str] = set()
 
     def changed(self, group: str, budget: Budget | None) -> None:
-        """Warn once when few of the sessions of *group* are left, and once when none is."""
-        had_any = self._had_any.pop(group, None)
-        if budget is None or not 0 < _LOW * budget.sessions_per_day <= sum(budget.sessions):
+        """Warn once when few of the sessions of *group* are left, and each time that they run out."""
+        used, limit = (sum(budget.sessions), budget.sessions_per_day) if budget is not None else (0, 0)
+        if not limit or 100 * used < _LOW_PERCENT * limit:
+            self._low.discard(group)
+            self._used_up.discard(group)
             return
-        self._had_any[group] = budget.sessions_left
-        text = "the budget %s has used %d of its %d sessions_per_day, counting failed attempts; %s"
-        usage = (group, sum(budget.sessions), budget.sessions_per_day)
-        if budget.sessions_left and had_any is None:
-            effect = "at the limit, nothing in it connects for up to 25 hours"
-            logger.warning(text, *usage, effect, extra=event("budget.sessions_low"))
-        elif not budget.sessions_left and had_any is not False:
-            effect = (
-                "nothing in it connects for up to 25 hours. If the provider allows more, raise the limit with "
-                "`pydrm budgets set` or `drm.budgets.set`, and repeat the budget's other limits there"
-            )
-            logger.warning(text, *usage, effect, extra=event("budget.sessions_used"))
+        if used < limit:
+            self._used_up.discard(group)
+            if group not in self._low:
+                logger.warning(_LOW, group, used, limit, extra=event("budget.sessions_low"))
+        elif group not in self._used_up:
+            self._used_up.add(group)
+            logger.warning(_USED, group, used, limit, quote(group), extra=event("budget.sessions_used"))
+        self._low.add(group)
