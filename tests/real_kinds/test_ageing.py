@@ -15,14 +15,16 @@ from unittest import mock
 
 import pytest
 
-from pydrm.agent.budgets import reconnect_spread, widening
+from pydrm.agent.budgets import full_node, reconnect_spread, widening
 from pydrm.agent.leader import timers
 from pydrm.core.decide import nodes
 from pydrm.core.state import history
 from pydrm.core.state.records import events
 from pydrm.engine.membership import divergence
 from pydrm.handlers.http import client
+from pydrm.handlers.webhook import receiver_log
 from pydrm.monitoring import instruments, meters
+from tests.real_kinds import features
 from tests.real_kinds.app import register
 from tests.real_kinds.census import census, growing
 from tests.real_kinds.cluster import with_cluster
@@ -34,7 +36,7 @@ KINDS = ["websocket", "http_stream", "http_poll", "webhook", "redis_stream", "re
 # With fewer cycles, a size that varies could rise each time by chance.
 WARM_UP_CYCLES, CYCLES = 2, 7
 
-# These limits take hours or weeks to reach. Lowering them also checks that they work.
+# These limits take minutes or weeks to reach. Lowering them also checks that they work.
 LIMITS = [
     (reconnect_spread, "_THIRD_PARTIES_MAX", 4),
     (widening, "_HOSTS_MAX", 4),
@@ -46,6 +48,10 @@ LIMITS = [
     (events, "PUBLISHED_MAX", 5),
     (instruments, "_LABELS_MAX", 2),
     (meters, "INTERVALS_KEPT", 2),
+    (full_node, "_CLEAN_UP_S", 5),
+    (receiver_log, "_RECOVERY_S", 3),
+    (receiver_log, "_NODE_PERIOD_S", 10),
+    (receiver_log, "_RECEIVER_PERIOD_S", 10),
 ]
 
 # These have limits that a few minutes cannot reach. An entry also covers the owners whose names begin with it.
@@ -56,12 +62,23 @@ BOUNDED += ("AssignmentTable._shards", "CheckpointTable._shards", "RecordTable._
 PER_NODE = ("Core._nodes", "Dialler._recorded", "MoveTracker._deaths", "Transport._newest_boot")
 PER_NODE += ("GuardedSyncObj._SyncObj__lastResponseTime",)
 
+# This keeps one small entry for each group that has reached its `connections_per_node`.
+PER_GROUP = ("Permits._next_request_at",)
+
 
 @with_cluster
-async def test_nothing_grows_in_every_cycle(cluster):
+async def test_nothing_grows_with_the_built_in_kinds(cluster):
+    await check_growth(cluster, Service(cluster))
+
+
+@with_cluster
+async def test_nothing_grows_with_sources_custom_kinds_and_limits(cluster):
+    await check_growth(cluster, FeatureService(cluster))
+
+
+async def check_growth(cluster, service):
     for limit in LIMITS:
         cluster.cleanups.enter_context(mock.patch.object(*limit))
-    service = Service(cluster)
     await service.start()
     censuses = []
     for number in range(WARM_UP_CYCLES + CYCLES):
@@ -69,7 +86,8 @@ async def test_nothing_grows_in_every_cycle(cluster):
         censuses.append(census(*service.nodes, pending_work()))
 
     grown = growing(censuses[WARM_UP_CYCLES:])
-    leaks = [f"{owner}: {sizes}" for owner, sizes in grown.items() if not owner.startswith(BOUNDED + PER_NODE)]
+    known = BOUNDED + PER_NODE + PER_GROUP
+    leaks = [f"{owner}: {sizes}" for owner, sizes in grown.items() if not owner.startswith(known)]
     assert not leaks, "\n".join(leaks)
 
 
@@ -117,6 +135,32 @@ class Service:
         self._apps.update({link.id: link.app for link in links})
         await asyncio.gather(*(link.start(self._cluster, self.nodes) for link in links))
         return links
+
+
+class FeatureService:
+    """Unlike in `Service`, both nodes hold resources, as the limits of a budget require."""
+
+    def __init__(self, cluster):
+        self._cluster, self._features = cluster, {}
+
+    async def start(self):
+        # A node may wait one lease for its share of a rate.
+        settings = {"lease_ttl": 6, "quarantine": 5}
+        self.nodes = await self._cluster.start_pair(partial(features.register, self._features), **settings)
+        await self.nodes[1].uncordon("b")
+        self._staying = await self._add("staying")
+
+    async def run_cycle(self, number):
+        leaving = await self._add(f"customer{number}")
+        await asyncio.gather(*(one.fail_and_recover() for one in self._staying + leaving))
+        await asyncio.gather(*(one.remove() for one in leaving))
+        await asyncio.sleep(2)
+
+    async def _add(self, customer):
+        added = [one(f"{customer}_{one.__name__.lower()}", self._cluster, self.nodes[1]) for one in features.FEATURES]
+        self._features.update({one.name: one for one in added})
+        await asyncio.gather(*(one.add() for one in added))
+        return added
 
 
 async def fail_and_recover(link):
