@@ -53,6 +53,17 @@ def test_nodes_with_a_budget_space_their_connects(nodes):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("status", "fields"), [(503, {}), (429, {"headers": {"Authorization": "Bearer {id}"}})])
+def test_connects_are_spaced_without_a_shared_cooldown(status, fields):
+    trial = Trial(cold_start, [Bucket(1)], 3, Nodes, count=15, fields=fields, budget=0.8, status=status, seconds=30)
+
+    result = trial.run()
+
+    assert result.closed == 0
+    assert result.rejected <= 2
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("scenario", [polls, webhooks])
 def test_nodes_with_a_budget_space_their_requests(scenario):
     async def with_budget(trial, provider, client):

@@ -118,6 +118,8 @@ class TokenBucket:
             return 0.0
         return (1.0 - self._level) / rate_per_s if rate_per_s > 0 else float("inf")
 
-    def take(self) -> None:
-        """Empty the bucket. Call it only after `wait_s` has returned 0."""
+    def take(self, refills_from: float | None = None) -> None:
+        """Empty the bucket. Call it only after `wait_s` has returned 0. By default, it refills from that call."""
         self._level = max(self._level - 1.0, 0.0)
+        if refills_from is not None:
+            self._filled_at = refills_from

@@ -5,16 +5,16 @@ Shares keep the average within a rate, but two nodes may use theirs at the same 
 rejects one of them. So one of the group's holders, its *timekeeper*, tells each node how much longer to wait.
 
     Rule 1.  A node asks only after its share has admitted a request, and for one request at a time. So the rate holds
-             even if there are two timekeepers, or none, although a delayed request may leave together with the next.
-    Rule 2.  The response is a duration, so the nodes' clocks needn't agree. Nothing is stored or replicated.
-    Rule 3.  A timekeeper that is unreachable, slow or of an earlier release is skipped for a while. The next holder
-             takes its place.
-    Rule 4.  Asking takes time, and most limits allow bursts. So a node only asks for `SPACED_S` after it has learned of
-             a rate limit in the group. If that ends too early, the next rejection starts it again.
+             even if there are two timekeepers, or none.
+    Rule 2.  Messages contain durations, so the nodes' clocks needn't agree. Nothing is stored or replicated.
+    Rule 3.  A holder that is unreachable, slow or of an earlier release is skipped, with exponential backoff. The next
+             holder becomes the timekeeper.
+    Rule 4.  Asking takes time, and most limits allow bursts. So a group is only spaced for `SPACED_S` after a rate
+             limit. If that ends too early, the next rejection starts it again.
     Rule 5.  If a wait is cancelled, the node's next request inherits its time. Otherwise a caller with a timeout would
              reserve ever later times, and never reach one.
-    Rule 6.  A node that is rejected tells the other holders. A 503 or a resource's own cooldown doesn't reach
-             them, so the node that wins each collision would never ask.
+    Rule 6.  A node that spaces a group notifies its other holders, including those that join or restart later.
+             Otherwise the node that wins each collision would never ask. No request waits for a notice.
 """
 
 from __future__ import annotations
@@ -30,21 +30,25 @@ import msgspec
 
 from pydrm.agent.local_node import LocalNode
 from pydrm.core.codec import UNREADABLE
+from pydrm.core.protocol_history import Since
+from pydrm.core.state.records.nodes import Node
 from pydrm.errors import DrmError
 
 SPACED_S = 3600.0
 
+# While rejections continue, a holder is notified again after this time.
+NOTICE_INTERVAL_S = 600.0
+
 # Earlier releases take this for an unreadable query of `relay.activity`, and send an empty response without a warning.
 _PREFIX = b"\xc1\xc1"
 
-# A lower rate is rather a quota, which allows bursts. At a higher one, the network's jitter exceeds the gaps.
+# A lower rate is usually a quota, which allows bursts. At a higher one, the network's jitter exceeds the gaps.
 _MIN_PER_S = 0.1
 _MAX_PER_S = 20.0
-_GAP_MAX_S = 1 / _MIN_PER_S
 
 _TIMEOUT_MAX_S = 0.5
-_SKIPPED_S = 2.0
-_TOLD_S = 10.0
+_SKIP_FIRST_S = 1.0
+SKIP_MAX_S = 30.0
 
 Rate = Literal["connects", "requests"]
 Receiver = Callable[[str, bytes, Callable[[bytes], None]], None]
@@ -54,119 +58,206 @@ class SendRequest(Protocol):
     def __call__(self, node: str, payload: bytes, *, timeout: float) -> Awaitable[bytes]: ...
 
 
-class _Query(msgspec.Struct, frozen=True, array_like=True):
+class _Query(msgspec.Struct, frozen=True, array_like=True, tag="reserve"):
+    """Reserves a time at least *gap_s* after the group's previous one. The response is the seconds until then."""
+
     group: str
     rate: Rate
-    gap_s: Annotated[float, msgspec.Meta(ge=0, le=_GAP_MAX_S)]  # 0 only reports a rate limit (rule 6)
+    gap_s: Annotated[float, msgspec.Meta(gt=0, le=1 / _MIN_PER_S)]
+
+
+class _Notice(msgspec.Struct, frozen=True, array_like=True, tag="space"):
+    """Tells a holder to space *group* for *seconds* (rule 6). The response is 0."""
+
+    group: str
+    seconds: Annotated[float, msgspec.Meta(gt=0)]
 
 
 class _Group(msgspec.Struct):
     """
     Attributes:
         spaced_until: When this node stops asking (rule 4).
-        must_tell, told_at: Whether this node has a rejection to report, and when it last did (rule 6).
+        notified: The `spaced_until` that each other holder has confirmed, by its incarnation (rule 6).
         awaited: The time that this node was assigned, and hasn't used yet (rule 5).
         reserved: The latest time that this node has assigned as the timekeeper.
     """
 
     spaced_until: float = -inf
-    must_tell: bool = False
-    told_at: float = -inf
+    notified: dict[int, float] = msgspec.field(default_factory=dict)
     awaited: dict[Rate, float] = msgspec.field(default_factory=dict)
     reserved: dict[Rate, float] = msgspec.field(default_factory=dict)
 
 
+class _Skip(msgspec.Struct, frozen=True):
+    """When a holder is asked again, and how long it is skipped if that fails too (rule 3)."""
+
+    until: float = -inf
+    next_s: float = _SKIP_FIRST_S
+
+
 _encode = msgspec.msgpack.Encoder().encode
-_query_of = msgspec.msgpack.Decoder(_Query).decode
+_message_of = msgspec.msgpack.Decoder(_Query | _Notice).decode
 _wait_of = msgspec.msgpack.Decoder(float).decode
 
 
 class Spacing:
-    """Both sides of a query. Use it only on the application's event loop. Without *send*, it asks no other node."""
+    """Both sides of the messages. Use it only on the app's event loop. Without *send*, it contacts no other node."""
 
     def __init__(self, node: LocalNode, send: SendRequest | None = None) -> None:
         self._node = node
         self._clock = node.clock
         self._send = send
         self._groups: defaultdict[str, _Group] = defaultdict(_Group)
-        self._skipped_until: dict[str, float] = {}
+        self._skips: dict[int, _Skip] = {}  # by incarnation, so that a restarted node is asked at once
+        self._due_notices: dict[str, None] = {}
+        self._notice_is_due = asyncio.Event()
 
-    async def wait(self, group: str, rate: Rate, per_s: float) -> None:
-        """Wait until 1 / *per_s* seconds after the previous connect or request of *group*, if it is being spaced."""
-        known = self._groups.get(group)
-        if known is None or self._clock.now() >= known.spaced_until or not _MIN_PER_S <= per_s <= _MAX_PER_S:
-            return
-        if known.must_tell and self._clock.now() >= known.told_at + _TOLD_S:
-            known.must_tell, known.told_at = False, self._clock.now()
-            others = sorted(set(self._node.cluster.state.index.groups.get(group, ())) - {self._node.name})
-            await asyncio.gather(*(self._ask(holder, _Query(group, rate, 0.0), 0) for holder in others))
+    async def run(self) -> None:
+        """Send notices until cancelled."""
+        while True:
+            await self._notice_is_due.wait()
+            self._notice_is_due.clear()
+            groups, self._due_notices = self._due_notices, {}
+            for group in groups:
+                await self._notify_holders(group)
+
+    async def wait(self, group: str, rate: Rate, per_s: float) -> float:
+        """
+        Wait until 1 / *per_s* seconds after the previous connect or request of *group*, if it is being spaced.
+
+        Return the time from which the node's token bucket refills. The assigned wait counts towards the next token,
+        because it only spreads the group's requests. Any other delay doesn't, or a request that a slow response has
+        delayed could leave together with the next.
+        """
+        known = self._spaced(group)
+        if known is None or not _can_space(per_s):
+            return self._clock.now()
+        self._plan_notices(group, known)
         gap_s = 1 / per_s
         if known.awaited.get(rate, -inf) + gap_s < self._clock.now():
             known.awaited[rate] = self._clock.now() + _TIMEOUT_MAX_S  # in case the query is cancelled
             wait_s = await self._ask_timekeeper(_Query(group, rate, gap_s))
             known.awaited[rate] = self._clock.now() + wait_s
-        if (wait_s := known.awaited[rate] - self._clock.now()) > 0:
+        if wait_s := max(known.awaited[rate] - self._clock.now(), 0.0):
             await self._clock.sleep(wait_s)
         known.awaited.pop(rate, None)
+        return self._clock.now() - wait_s
 
-    def rate_limited(self, group: str, *, here: bool = False) -> None:
-        """Start or continue to space *group*, if it has a budget (rule 4). *here*: this node was rejected."""
-        if group in self._node.cluster.state.budgets:
-            self._groups[group].spaced_until = self._clock.now() + SPACED_S
-            self._groups[group].must_tell |= here
+    def rate_limited(self, group: str) -> None:
+        """Record that this node was rejected. If *group* has a rate, its holders now space it (rules 4 and 6)."""
+        budget = self._node.cluster.state.budgets.get(group)
+        if budget is not None and (_can_space(budget.connects_per_s) or _can_space(budget.requests_per_s)):
+            known = self._groups[group]
+            known.spaced_until = self._clock.now() + SPACED_S
+            self._plan_notices(group, known)
 
     def forget(self, group: str) -> None:
         """Drop the state of *group*, whose budget was removed."""
         self._groups.pop(group, None)
 
     def serving(self, others: Receiver) -> Receiver:
-        """Return a receiver of RPC requests that responds to queries, and passes all other requests to *others*."""
+        """Return a receiver of RPC requests that handles these messages, and passes all others to *others*."""
 
         def receive(origin: str, payload: bytes, respond: Callable[[bytes], None]) -> None:
             if not payload.startswith(_PREFIX):
                 others(origin, payload, respond)
                 return
             try:
-                respond(_encode(self._reserve(_query_of(payload.removeprefix(_PREFIX)))))
+                wait_s = self._handle(_message_of(payload.removeprefix(_PREFIX)))
             except UNREADABLE:
-                respond(b"")
+                wait_s = None
+            respond(b"" if wait_s is None else _encode(wait_s))
 
         return receive
 
+    # --- the sender's side -------------------------------------------------------------------------------------------
+
+    def _spaced(self, group: str) -> _Group | None:
+        known = self._groups.get(group)
+        return known if known is not None and self._clock.now() < known.spaced_until else None
+
+    def _holders(self, group: str) -> list[Node]:
+        """Return the holders of *group*, except those of the first releases, which would log a warning."""
+        state = self._node.cluster.state
+        nodes = map(state.nodes.get, list(state.index.groups.get(group, ())))
+        return [node for node in nodes if node is not None and node.protocol >= Since.ACTIVITY_QUERIES]
+
+    def _plan_notices(self, group: str, known: _Group) -> None:
+        if any(self._needs_notice(holder, known) for holder in self._holders(group)):
+            self._due_notices[group] = None
+            self._notice_is_due.set()
+
+    def _needs_notice(self, holder: Node, known: _Group) -> bool:
+        is_outdated = known.notified.get(holder.incarnation, -inf) < known.spaced_until - NOTICE_INTERVAL_S
+        return is_outdated and holder.name != self._node.name
+
+    async def _notify_holders(self, group: str) -> None:
+        """Notify each holder that needs it. If that fails, the group's next request or rejection repeats it."""
+        if (known := self._spaced(group)) is None:
+            return
+        until, holders = known.spaced_until, self._holders(group)
+        notice = _Notice(group, until - self._clock.now())
+
+        async def notify(holder: Node) -> None:
+            if await self._exchange(holder, notice, _TIMEOUT_MAX_S) is not None:
+                known.notified[holder.incarnation] = until
+
+        known.notified = {holder.incarnation: known.notified.get(holder.incarnation, -inf) for holder in holders}
+        async with asyncio.TaskGroup() as tasks:
+            for holder in holders:
+                if self._needs_notice(holder, known):
+                    tasks.create_task(notify(holder), name=f"pydrm spacing {holder.name}")
+
     async def _ask_timekeeper(self, query: _Query) -> float:
-        holders = list(self._node.cluster.state.index.groups.get(query.group, ()))
-        # The hash spreads the groups over the nodes.
-        for holder in sorted(holders, key=lambda name: blake2b(f"{name} {query.group}".encode()).digest()):
-            wait_s = self._reserve(query) if holder == self._node.name else await self._ask(holder, query, len(holders))
-            if wait_s is not None:
+        holders = self._holders(query.group)
+        # A response that takes longer than this would cost the node over half of its share.
+        timeout_s = min(len(holders) * query.gap_s, _TIMEOUT_MAX_S)
+        for holder in sorted(holders, key=lambda node: rank(node.name, query.group)):
+            if (wait_s := await self._exchange(holder, query, timeout_s)) is not None:
                 return wait_s
         return 0.0
 
-    async def _ask(self, holder: str, query: _Query, holders: int) -> float | None:
-        """Return the wait that *holder* assigns, or None if it must be skipped (rule 3)."""
-        if self._send is None or self._clock.now() < self._skipped_until.get(holder, -inf):
+    async def _exchange(self, holder: Node, message: _Query | _Notice, timeout_s: float) -> float | None:
+        """Return the response of *holder*, or None if it must be skipped (rule 3)."""
+        if holder.name == self._node.name:
+            return self._handle(message)
+        skip = self._skips.get(holder.incarnation, _Skip())
+        if self._send is None or self._clock.now() < skip.until:
             return None
-        # A response that takes longer than this would cost the node a part of its share.
-        timeout_s = min(holders * query.gap_s or inf, _TIMEOUT_MAX_S)
         try:
+            # The engine checks its timeouts only twice a second.
             async with asyncio.timeout(timeout_s):
-                return _wait_of(await self._send(holder, _PREFIX + _encode(query), timeout=timeout_s))
+                wait_s = _wait_of(await self._send(holder.name, _PREFIX + _encode(message), timeout=timeout_s))
         except (TimeoutError, DrmError, *UNREADABLE):
             now = self._clock.now()
-            self._skipped_until = {name: until for name, until in self._skipped_until.items() if until > now}
-            self._skipped_until[holder] = now + _SKIPPED_S
+            self._skips = {number: other for number, other in self._skips.items() if now < other.until + SKIP_MAX_S}
+            self._skips[holder.incarnation] = _Skip(now + skip.next_s, min(2 * skip.next_s, SKIP_MAX_S))
             return None
-
-    def _reserve(self, query: _Query) -> float:
-        """Reserve the next free time, and return the seconds until then."""
-        state, now = self._node.cluster.state, self._clock.now()
-        if query.group not in state.budgets:
-            return 0.0  # nothing would call `forget`
-        if not query.gap_s:
-            self.rate_limited(query.group)
-            return 0.0
-        reserved = self._groups[query.group].reserved
-        # Each node waits for one time at most. Any others were abandoned, or reserved at a lower rate.
-        wait_s = min(max(reserved.get(query.rate, -inf) + query.gap_s - now, 0.0), len(state.nodes) * query.gap_s)
-        reserved[query.rate] = now + wait_s
+        self._skips.pop(holder.incarnation, None)
         return wait_s
+
+    # --- the receiver's side -----------------------------------------------------------------------------------------
+
+    def _handle(self, message: _Query | _Notice) -> float | None:
+        """Return the response, or None if this node knows no such budget: nothing would then call `forget`."""
+        state, now = self._node.cluster.state, self._clock.now()
+        if message.group not in state.budgets:
+            return None
+        known = self._groups[message.group]
+        if isinstance(message, _Notice):
+            known.spaced_until = max(known.spaced_until, now + min(message.seconds, SPACED_S))
+            return 0.0
+        wait_s = max(known.reserved.get(message.rate, -inf) + message.gap_s - now, 0.0)
+        # Each node waits for one time at most. Any others were abandoned, or reserved at a lower rate.
+        wait_s = min(wait_s, len(state.nodes) * message.gap_s)
+        known.reserved[message.rate] = now + wait_s
+        return wait_s
+
+
+def rank(node: str, group: str) -> bytes:
+    """Return the sort key of a holder. The lowest is the timekeeper, and the hash spreads the groups over the nodes."""
+    return blake2b(f"{node} {group}".encode()).digest()
+
+
+def _can_space(per_s: float) -> bool:
+    return _MIN_PER_S <= per_s <= _MAX_PER_S
