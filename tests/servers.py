@@ -128,7 +128,7 @@ daemon off;
 master_process off;
 pid {directory}/nginx.pid;
 error_log {directory}/error.log;
-events {{}}
+events {{ worker_connections 1000; }}
 http {{
 {temporary}
     {http}
