@@ -75,7 +75,10 @@ def record(directory: Path) -> list[Request]:
 
 async def _respond(request: web.BaseRequest) -> web.StreamResponse:
     if request.path.startswith("/websockets"):
-        await (connection := web.WebSocketResponse()).prepare(request)
+        try:
+            await (connection := web.WebSocketResponse()).prepare(request)
+        except ConnectionError:
+            return web.Response()  # the node was killed
         async for _ in connection:
             pass
         return connection

@@ -12,11 +12,12 @@ from msgspec import msgpack
 from pydrm.agent.budgets.shares import TokenBucket
 from pydrm.agent.budgets.spacing import NOTICE_INTERVAL_S, SKIP_MAX_S, SPACED_S, Spacing, rank
 from pydrm.agent.relay.activity import ActivityQueries
+from pydrm.core.commands.budgets import HoldBack
 from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.core.state.records.budgets import Budget
 from pydrm.errors import Unavailable
-from tests.agent.agent_cluster import LoopClock
-from tests.agent.scripted import API, in_virtual_time
+from tests.agent.agent_cluster import LoopClock, until
+from tests.agent.scripted import API, Provider, in_virtual_time, working
 
 PREFIX = b"\xc1\xc1"
 TIMEKEEPER, SECOND, THIRD = sorted("abc", key=lambda name: rank(name, API))
@@ -296,3 +297,58 @@ async def test_abandoned_reservations_do_not_pile_up():
     waits = [msgpack.decode(nodes.response(["reserve", API, "requests", 1])) for _ in range(6)]
 
     assert waits == [0, 1, 2, 3, 3, 3]
+
+
+@pytest.fixture
+def slow_spacing(monkeypatch):
+    """Makes an agent's spacing take two seconds. It is a list of the waits that have begun."""
+    begun = []
+
+    async def wait(self, group, rate, per_s):
+        begun.append(rate)
+        await asyncio.sleep(2)
+        return LoopClock().now()
+
+    monkeypatch.setattr(Spacing, "wait", wait)
+    return begun
+
+
+async def agent_with(script, **limits):
+    provider = Provider(script)
+    provider.limit(API, **limits)
+    await asyncio.sleep(5)
+    provider.add("feed", group=API)
+    return provider
+
+
+@pytest.mark.parametrize("limit", ["connects_per_s", "requests_per_s"])
+@in_virtual_time
+async def test_cooldown_that_begins_during_the_wait_is_honoured(slow_spacing, limit):
+    in_cooldown = []
+
+    async def script(hold):
+        if limit == "requests_per_s":
+            await hold.may_request()
+        in_cooldown.append(hold.held_back)
+        await working(hold)
+
+    provider = await agent_with(script, **{limit: 1})
+    await until(lambda: slow_spacing)
+    provider.do(HoldBack("a", provider.state.nodes["a"].incarnation, API, 10_000, "429"))
+    await until(lambda: in_cooldown)
+
+    assert in_cooldown == [False]
+
+
+@in_virtual_time
+async def test_cancelled_request_does_not_count_against_the_rate(slow_spacing):
+    async def script(hold):
+        for _ in range(3):
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(hold.may_request(), 1)
+        await working(hold)
+
+    provider = await agent_with(script, requests_per_s=0.1)
+    await until(lambda: provider.is_open("feed"))
+
+    assert slow_spacing == ["requests"] * 3
