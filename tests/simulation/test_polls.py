@@ -16,7 +16,7 @@ from pydrm.core.state.state import State
 from pydrm.handlers.fields.route import DIRECT
 from pydrm.handlers.http.response import HttpResponse
 from pydrm.handlers.http_poll.kind import HttpPollKind
-from pydrm.handlers.http_poll.poller import Poller
+from pydrm.handlers.http_poll.scheduler import Claim, Scheduler
 from pydrm.testing.simulation import SimulatedCluster
 from pydrm.testing.simulation.host import SimHost
 from tests.simulation.build import leader
@@ -61,11 +61,13 @@ class ThirdParty:
     Attributes:
         asked: Every request that a process sent, in order.
         slow: Resources whose responses occasionally take longer than their interval.
+        claims: When the claimed poll and the next one are due, by resource and fencing token.
     """
 
     def __init__(self) -> None:
         self.asked: list[Asked] = []
         self.slow: set[str] = set()
+        self.claims: dict[tuple[str, int], tuple[float, float]] = {}
 
     def set_up(self, drm: ResourceManager, host: SimHost) -> None:
         kind = drm._kinds.get("http_poll")
@@ -99,8 +101,6 @@ class Line:
         self._third_party = third_party
         self._host = host
         self.route = DIRECT
-        # When the claimed poll and the next one are due, by resource, because a node's pollers share the client.
-        self.claims: dict[str, tuple[float, float]] = {}
 
     async def close(self) -> None:
         pass
@@ -109,7 +109,8 @@ class Line:
         self, hold: Hold, method: str, url: str, headers: Mapping[str, str], body: object, **limits: float
     ) -> HttpResponse:
         assert hold.valid
-        asked = Asked(self._host.scheduler.now, hold.resource.id, hold.node, hold.token, *self.claims[hold.resource.id])
+        due_times = self._third_party.claims[hold.resource.id, hold.token]
+        asked = Asked(self._host.scheduler.now, hold.resource.id, hold.node, hold.token, *due_times)
         self._third_party.asked.append(asked)
         slow = hold.resource.id in self._third_party.slow and self._host.random.random() < 0.5
         await self._host.clock.sleep(1.2 * INTERVAL_S if slow else 0.02 + 0.3 * self._host.random.random())
@@ -118,17 +119,16 @@ class Line:
 
 @pytest.fixture
 def third_party(monkeypatch: pytest.MonkeyPatch) -> ThirdParty:
-    claim = Poller._claim
+    third_party, claim = ThirdParty(), Scheduler._claim
 
-    async def claim_and_tell(self: Poller, begun_s: float, *, shares: bool) -> bool:
-        assert isinstance(self._client, Line)
-        due_s = self._position.due_s - EPOCH_S
-        goes = await claim(self, begun_s, shares=shares)
-        self._client.claims[self._hold.resource.id] = (due_s, self._position.due_s - EPOCH_S)
+    async def claim_and_tell(self: Scheduler, how: Claim) -> bool:
+        due_s = self._progress.position.due_s - EPOCH_S
+        goes = await claim(self, how)
+        third_party.claims[self._hold.resource.id, self._hold.token] = (due_s, self._progress.position.due_s - EPOCH_S)
         return goes
 
-    monkeypatch.setattr(Poller, "_claim", claim_and_tell)
-    return ThirdParty()
+    monkeypatch.setattr(Scheduler, "_claim", claim_and_tell)
+    return third_party
 
 
 @contextlib.contextmanager

@@ -13,7 +13,7 @@ from redis import Redis
 
 from pydrm import HttpPoll, Permanent, Resource, ResourceManager, Temporary
 from pydrm.handlers.delivery import decoding
-from pydrm.handlers.http_poll import poller
+from pydrm.handlers.http_poll import notifier
 from tests.handlers.delivery.feed import JsonFeed
 from tests.handlers.delivery.sdk_app import with_app
 from tests.real_kinds.cluster import with_cluster
@@ -228,7 +228,7 @@ async def poll(cluster, *, is_plain=False, **callbacks):
 @pytest.mark.parametrize("field", ["on_response", "on_change", "next_request"])
 @with_cluster
 async def test_retry_gets_the_received_response_without_a_copy(cluster, monkeypatch, field, is_plain):
-    monkeypatch.setattr(poller, "copied", None)
+    monkeypatch.setattr(notifier, "copied", None)
     prices = Prices()
 
     await poll(cluster, is_plain=is_plain, **{field: prices})

@@ -12,7 +12,7 @@ import pytest
 from pydrm.core.codec import decode_checkpoint
 from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.delivery.callbacks import Callbacks
-from pydrm.handlers.http_poll import poller
+from pydrm.handlers.http_poll import scheduler
 from pydrm.handlers.http_poll.kind import HttpPollKind
 from pydrm.handlers.http_poll.response import Response
 from pydrm.system.clock import SystemClock
@@ -49,8 +49,8 @@ def resource(at: Site, path: str = "", **fields: Any) -> Resource:
 
 def claims_from(interval_s: float, monkeypatch: pytest.MonkeyPatch) -> None:
     """Polls of such an interval are claimed before they are sent, and on a busy machine they may be late."""
-    monkeypatch.setattr(poller, "CLAIMED_FROM_S", interval_s)
-    monkeypatch.setattr(poller, "LATE_FRACTION", 0.8)
+    monkeypatch.setattr(scheduler, "CLAIMED_FROM_S", interval_s)
+    monkeypatch.setattr(scheduler, "LATE_FRACTION", 0.8)
 
 
 def noted(held: Held) -> dict[str, Any]:

@@ -1,0 +1,169 @@
+"""
+`Notifier`: decodes a response, and passes it to the application's callbacks, in this order:
+
+    on_response    gets every usable response
+    on_change      gets it if the content has changed
+    next_request   gets it if the poll needs to know the next page
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+import attrs
+
+from pydrm.agent.handles.failure import FailedAttempt
+from pydrm.agent.handles.hold import Hold
+from pydrm.errors import Permanent
+from pydrm.handlers.delivery.callbacks import Callback, Callbacks, Decode, call, with_policy_of
+from pydrm.handlers.delivery.counters import Counts
+from pydrm.handlers.delivery.decoding import copied, decoded
+from pydrm.handlers.delivery.retries import Retried
+from pydrm.handlers.http.response import HttpResponse
+from pydrm.handlers.http_poll.failures import Failures
+from pydrm.handlers.http_poll.plan import PollPlan
+from pydrm.handlers.http_poll.position import Following, following, url_of
+from pydrm.handlers.http_poll.progress import Progress
+from pydrm.handlers.http_poll.release import ReleaseGuard
+from pydrm.handlers.http_poll.response import Response
+from pydrm.handlers.http_poll.status import PollStatus
+from pydrm.system.log import get_logger
+
+logger = get_logger("pydrm.handlers.http_poll.poller")
+
+
+class PollCallbacks(NamedTuple):
+    on_response: Callback | None
+    on_change: Callback | None
+    next_request: Callback | None
+
+    @classmethod
+    def named_by(cls, plan: PollPlan, hold: Hold, callbacks: Callbacks) -> PollCallbacks:
+        """Look up the callbacks of *plan*. Raises Elsewhere if this node lacks one."""
+        return cls(*(callbacks.named_by(hold, name) for name in (plan.on_response, plan.on_change, plan.next_request)))
+
+
+@attrs.define(eq=False, repr=False)
+class Notifier:
+    _plan: PollPlan
+    _hold: Hold
+    _counts: Counts
+    _callbacks: PollCallbacks
+    _progress: Progress
+    _status: PollStatus
+    _release: ReleaseGuard
+    _failures: Failures
+
+    def __attrs_post_init__(self) -> None:
+        on_response, on_change, next_request = self._callbacks
+        self._callbacks = PollCallbacks(
+            self._prepared(on_response), self._prepared(on_change), self._prepared(next_request, self._following)
+        )
+
+    async def notify(self, fetched: HttpResponse, *, changed: bool, follows: bool = False) -> Following | None:
+        """
+        Pass the response for the current position to the callbacks. If *follows*, return the next page, if any.
+
+        Raises:
+            CallbackFailed: A callback has failed, and the later ones were not called.
+            HandlerError: The body cannot be decoded, which is recorded as a failed poll.
+        """
+        on_response, on_change, next_request = self._callbacks
+        # An unchanged body need not be decoded if no callback gets it.
+        is_wanted = changed or follows or on_response is not None
+        response = self._response(fetched, changed) if is_wanted else None
+        if not self._status.is_open:
+            self._status.show_open(self._progress.position)
+        if response is None:
+            return None
+        self._hold.note_message()
+        is_first = True
+        for callback in (on_response, on_change if changed else None):
+            if callback is not None:
+                await self._call(callback, response, fetched, is_first=is_first)
+                is_first = False
+        if next_request is None or not follows:
+            return None
+        follow: Following | None = await self._call(next_request, response, fetched, is_first=is_first)
+        return follow
+
+    def _response(self, fetched: HttpResponse, changed: bool) -> Response:
+        data = self._data(fetched)
+        url = url_of(self._progress.position.target, self._plan.url)
+        return Response(data, self._hold, status=fetched.status, headers=fetched.headers, changed=changed, url=url)
+
+    def _data(self, fetched: HttpResponse) -> Any:
+        if fetched.status == 304 or _has_no_value(self._plan, fetched):
+            return None
+        try:
+            return self._decoded(fetched)
+        except ValueError as error:
+            # An API that responds in JSON often has an empty or HTML error page.
+            if fetched.status in self._plan.accept_statuses:
+                return None
+            attempt = FailedAttempt(f"the body is not {self._plan.decode}: {error}", fetched.status, reached=True)
+            raise self._failures.poll_failed(attempt, fetched.body) from error
+
+    def _decoded(self, fetched: HttpResponse) -> Any:
+        return decoded(fetched.body, self._plan.decode, fetched.headers.get("Content-Type", ""))
+
+    async def _call(self, callback: Callback, response: Response, fetched: HttpResponse, *, is_first: bool) -> Any:
+        """Call *callback*, with equal data in each attempt. It *is_first* if no other has had *response*."""
+        decode: Decode | None = None
+        received: object = None
+        if isinstance(callback, Retried) and response.data is not None:
+            if is_first:
+                decode = self._decoded
+                received = fetched
+            else:
+                # An earlier callback may have left something for this one, which decoding again would lose.
+                decode = copied
+                received = copied(response.data)
+        return await call(
+            callback,
+            response,
+            self._counts,
+            logger,
+            describe=lambda _: "the response",
+            consequence="it is called again at the next poll",
+            continues=True,
+            is_requested_again=True,
+            decode=decode,
+            received=received,
+        )
+
+    def _prepared(self, callback: Callback | None, parse: Callable[[Any], Any] | None = None) -> Callback | None:
+        """Wrap *callback* to *parse* its result, and so that a release doesn't wait for its retries."""
+        if callback is None or (parse is None and not isinstance(callback, Retried)):
+            return callback
+        is_retry = False
+
+        async def attempt(response: Response) -> Any:
+            nonlocal is_retry
+            if is_retry:
+                self._release.delay_unless_begun()
+            try:
+                result = await callback(response)
+                if parse is not None:
+                    result = parse(result)
+                is_retry = False
+            except BaseException as error:
+                is_retry = isinstance(callback, Retried) and not isinstance(error, Permanent)
+                if is_retry:
+                    self._release.allow()
+                raise
+            return result
+
+        prepared = with_policy_of(callback, attempt)
+        # A skipped `next_request` would return None, which gives up the cursor.
+        return attrs.evolve(prepared, can_skip=parse is None) if isinstance(prepared, Retried) else prepared
+
+    def _following(self, returned: object) -> Following | None:
+        """Parse the result of `next_request`. Raises ValueError if it is invalid."""
+        return following(returned, self._plan.url, self._progress.position.target)
+
+
+def _has_no_value(plan: PollPlan, fetched: HttpResponse) -> bool:
+    """Return whether JSON is expected but the response has no body by definition."""
+    return plan.decode == "json" and (fetched.status == 204 or plan.method == "HEAD")
