@@ -241,7 +241,7 @@ class _Engine:
         if node not in self._log.participants:
             raise Unavailable(f"{node} cannot be reached")
         self._log.receivers[node](self._name, payload, (response := asyncio.Future()).set_result)
-        return await asyncio.sleep(_MESSAGE_S, await response)
+        return await asyncio.sleep(_MESSAGE_S, await asyncio.shield(response))
 
     def propose_as(self, client: object) -> None:
         pass
