@@ -47,6 +47,24 @@ def test_each_brief_failure_gets_a_brief_wait():
     run(scenario, quarantine=3600)
 
 
+def test_resource_leaves_from_behind_one_that_cannot():
+    """Node a has other load, so rebalancing doesn't help."""
+
+    async def scenario(drm, provider):
+        await fill(drm, provider, connects_per_second=5)
+        await drm.add(websockets(4, "other", budget="other", requires={"name": "a"}))
+        for name in "bc":
+            await drm.add(websockets(1, name, requires={"name": name}))
+        await provider.until_open(10, 10)
+
+        with provider.failing(only=one_customer):
+            await asyncio.sleep(45)
+
+        await provider.until_open(10, 60)
+
+    run(scenario)
+
+
 def test_limit_that_no_node_reaches_changes_no_retries():
     def count_attempts(**limits):
         async def scenario(drm, provider):

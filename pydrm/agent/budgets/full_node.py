@@ -77,8 +77,18 @@ class FullNode:
             if not self._waits:
                 self._any_wait.clear()
 
+    def others_with_room(self, group: str) -> set[str]:
+        candidates = Candidates(self._node.cluster.state)
+        return {name for name in candidates.nodes if name != self._node.name and candidates.room(group, name) > 0}
+
+    def movable(self, group: str, waiting: Iterable[Take]) -> set[int]:
+        """Return the tokens of those in *waiting* that a refused permit would move to another node."""
+        return {take.token for take, _, untried in self._destinations(group, waiting) if untried}
+
     def free(self, group: str, waiting: Iterable[Take]) -> None:
         """Free those of *waiting* that are stuck. Call this only if their third party works for other resources."""
+        if Candidates(self._node.cluster.state).room(group, self._node.name) >= 0:
+            return  # a resource that is leaving will return its permit
         for take, with_room, untried in self._destinations(group, waiting):
             if with_room and not untried and self._has_waited(take, nodes=len(with_room)):
                 status = self._status_of((take.resource, take.slot), take.token)
@@ -92,9 +102,7 @@ class FullNode:
         # `State.needs` would fail if the engine's thread removed a resource meanwhile.
         needs: dict[str, Requirements] = {}
         candidates = Candidates(state, needs.__getitem__)
-        with_room = {name for name in candidates.nodes if candidates.room(group, name) > 0}
-        if not with_room or candidates.room(group, self._node.name) >= 0:
-            return
+        with_room = self.others_with_room(group)
         for take in waiting:
             assignment, record = state.assignments.get((take.resource, take.slot)), state.records.get(take.resource)
             if assignment is not None and record is not None and assignment.phase is Phase.HELD:
