@@ -46,7 +46,7 @@ KINDS = {
 SITES = [(kind, field) for kind, (_, _, fields) in KINDS.items() for field in fields]
 # Webhooks and sources fill in their other fields with the policy's own pattern.
 TEMPLATES = [(kind, field) for kind, field in SITES if field == "proxy" or kind not in ("webhook", "source.http")]
-# An invalid value in these is ignored with a warning.
+# `add` accepts an invalid value in these.
 LENIENT = [("http_poll", "proxy"), ("webhook", "proxy")]
 
 
@@ -199,8 +199,8 @@ async def test_hidden_reference_is_rejected_or_never_read(cluster, keys, uncheck
         with pytest.raises(InvalidResource) as rejected:
             await drm.add(resource_with(hidden(keys.forbidden), kind, field, address))
         assert rejected.value.field == field
-    assert await connecting(cluster, drm, hidden(keys.forbidden), accepted) == set(accepted)
-    assert (await drm.webhooks.test("webhook proxy", "t", {})).error.startswith("no answer")
+    assert await connecting(cluster, drm, hidden(keys.forbidden), accepted) == {("source.http", "body")}
+    assert sites_showing(drm, "a template is invalid") == set(LENIENT)
 
     assert unchecked_reads == []
 
@@ -211,10 +211,9 @@ async def test_stored_hidden_reference_fails_visibly_in_every_kind(cluster, keys
     monkeypatch.setattr(definitions, "_validated", lambda resource, *_: resource)
     monkeypatch.setattr(definitions, "names_in", lambda url: [])
     drm = await start(cluster)
-    sites = [site for site in TEMPLATES if site not in LENIENT]
 
-    assert await connecting(cluster, drm, hidden(keys.forbidden), sites) == set()
-    assert sites_showing(drm, "the secret reference") == set(sites)
+    assert await connecting(cluster, drm, hidden(keys.forbidden), TEMPLATES) == set()
+    assert sites_showing(drm, "the secret reference") == set(TEMPLATES)
     assert unchecked_reads == []
     assert [record.getMessage() for record in cluster.records if record.exc_info] == []
 

@@ -6,6 +6,7 @@ In version 0.1.0 only websockets had `proxy` and `tls_ca`, so they are lenient f
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Collection, Mapping
 from functools import partial
 from typing import Any, Literal
@@ -19,7 +20,7 @@ from pydrm.handlers.fields.address_guard import AddressGuard
 from pydrm.handlers.fields.reader import FieldReader, InvalidField, Read, Values, read_held
 from pydrm.handlers.fields.secrets import Secrets, is_reference
 from pydrm.handlers.fields.table import Field, is_in_template, lenient
-from pydrm.handlers.fields.template import quoted, render
+from pydrm.handlers.fields.template import HiddenReference, quoted, render
 
 # A proxy URL, True to use the proxy from the environment, or None for no proxy.
 ProxySetting = str | Literal[True] | None
@@ -123,7 +124,9 @@ DIRECT = Route()
 
 def _check_proxy(resource: Resource) -> None:
     value = resource["proxy"]
-    proxy_setting(value, FieldReader.of(resource, secrets=Secrets.unread([value])).values)
+    # Earlier releases used such a proxy. If it were ignored, requests would bypass it, so `Route.held` fails instead.
+    with contextlib.suppress(HiddenReference):
+        proxy_setting(value, FieldReader.of(resource, secrets=Secrets.unread([value])).values)
 
 
 def _check_tls_file(name: str, resource: Resource) -> None:

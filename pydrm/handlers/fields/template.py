@@ -48,6 +48,10 @@ class TemplateError(ValueError):
     """A template cannot be rendered."""
 
 
+class HiddenReference(TemplateError):
+    """A secret reference is written in a way that the secret policy would miss."""
+
+
 class TemplateValues(Mapping[str, str]):
     """
     The values that the templates of a resource may use, by name.
@@ -267,7 +271,9 @@ def _reject_hidden_references(template: str, names: list[str]) -> None:
     # Python's parser drops "!" and a NUL after a name, so it can find a reference that the secret policy doesn't.
     secrets = {name for name in names if name.startswith(_SECRETS)}
     if secrets and (hidden := secrets.difference(map(":".join, REFERENCE.findall(template)))):
-        raise TemplateError(f"the secret reference {min(hidden)!r} must not have a conversion; write {{{{ for a brace")
+        raise HiddenReference(
+            f"the secret reference {min(hidden)!r} must not have a conversion; write {{{{ for a brace"
+        )
 
 
 def _name(name: str | None, form: str | None, conversion: str | None) -> str | None:
