@@ -27,7 +27,7 @@ import attrs
 
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.handlers.fields.reader import COMMON_FIELDS, FieldReader, InvalidField, Read
-from pydrm.handlers.fields.template import TemplateError, fields_in
+from pydrm.handlers.fields.template import FIELD_PREFIX, TemplateError, fields_in
 from pydrm.kinds.described import DescribedResource, fields_of, is_argument
 from pydrm.kinds.http_poll import HttpPoll
 from pydrm.kinds.http_stream import HttpStream
@@ -166,6 +166,10 @@ def is_in_template(resource: Resource, name: str) -> bool:
     Text that is never rendered doesn't count. It may come from a customer, who could otherwise turn off an option by
     writing "{proxy}" in a URL.
     """
+    # This runs for each option, and a search costs far less than parsing. `repr` leaves placeholders intact.
+    shown = repr(resource.fields)
+    if f"{{{name}}}" not in shown and f"{{{FIELD_PREFIX}{name}}}" not in shown:
+        return False
     templates = ("proxy",) if resource.kind == Webhook.KIND else _TEMPLATE_FIELDS
     return any(
         name in fields_in(value)

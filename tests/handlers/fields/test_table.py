@@ -111,3 +111,11 @@ def test_exactly_the_fields_that_a_kind_renders_count_as_templates(kind):
     }
 
     assert counted == set(filter(is_rendered, rows))
+
+
+def test_templates_that_do_not_mention_an_option_are_not_parsed(monkeypatch):
+    parsed = []
+    monkeypatch.setattr("pydrm.handlers.fields.template.names_in", lambda text: parsed.append(text) or [])
+
+    assert not is_in_template(Resource("r", kind="websocket", subscribe=["{id}"], max_age=60), "max_age")
+    assert parsed == []
