@@ -77,7 +77,7 @@ class _Group(msgspec.Struct):
     """
     Attributes:
         spaced_until: When this node stops asking (rule 4).
-        notified: The `spaced_until` that each other holder has confirmed, by its incarnation (rule 6).
+        notified: The `spaced_until` that each holder has been sent, by its incarnation (rule 6).
         awaited: The time that this node was assigned, and hasn't used yet (rule 5).
         reserved: The latest time that this node has assigned as the timekeeper.
     """
@@ -141,7 +141,9 @@ class Spacing:
         if wait_s := max(known.awaited[rate] - self._clock.now(), 0.0):
             await self._clock.sleep(wait_s)
         known.awaited.pop(rate, None)
-        return self._clock.now() - wait_s
+        # If the whole wait counted, nodes that once asked together always would, and one with a large share would
+        # keep waiting behind all the others.
+        return self._clock.now() - min(wait_s, 2 * gap_s)
 
     def rate_limited(self, group: str) -> None:
         """Record that this node was rejected. If *group* has a rate, its holders now space it (rules 4 and 6)."""
@@ -245,7 +247,11 @@ class Spacing:
             return None
         known = self._groups[message.group]
         if isinstance(message, _Notice):
-            known.spaced_until = max(known.spaced_until, now + min(message.seconds, SPACED_S))
+            until = now + min(message.seconds, SPACED_S)
+            if known.spaced_until < until - NOTICE_INTERVAL_S:
+                # The sender notifies all current holders, so this node only has to notify later ones.
+                known.notified = {holder.incarnation: until for holder in self._holders(message.group)}
+            known.spaced_until = max(known.spaced_until, until)
             return 0.0
         wait_s = max(known.reserved.get(message.rate, -inf) + message.gap_s - now, 0.0)
         # Each node waits for one time at most. Any others were abandoned, or reserved at a lower rate.

@@ -39,7 +39,7 @@ class Nodes:
         )
         self.clock, self.sent, self.delay_s = LoopClock(), [], lambda: 0
         self.spacings, self.receivers, self._tasks, self._incarnations = {}, {}, [], count(1)
-        for name in "abc":
+        for name in sorted({*"abc", *holders}):
             self.start(name)
 
     def start(self, name, protocol=PROTOCOL):
@@ -62,6 +62,12 @@ class Nodes:
             return round(self.clock.now() - began, 2)
 
         return sorted(await asyncio.gather(*map(wait, names)))
+
+    async def use_share(self, name, bucket, share):
+        per_s = self.state.budgets[API].requests_per_s
+        while wait_s := bucket.wait_s(self.clock.now(), per_s * share):
+            await asyncio.sleep(wait_s)
+        bucket.take(await self.spacings[name].wait(API, "requests", per_s))
 
     def response(self, message):
         responses = []
@@ -147,6 +153,15 @@ async def test_new_holder_is_notified():
     await asyncio.sleep(5)
 
     assert await nodes.waits("ab") == [0, 0.5]
+
+
+@in_virtual_time
+async def test_each_holder_gets_one_notice():
+    nodes = await Nodes(2, holders="abcde").reject()
+
+    await nodes.waits("abcde")
+
+    assert [node for node, (tag, *_) in nodes.sent if tag == "space"] == list("bcde")
 
 
 @in_virtual_time
@@ -246,9 +261,7 @@ async def test_rate_is_exceeded_by_at_most_one_per_node(seed):
     async def send(name):
         bucket, share = TokenBucket(), weights[name] / sum(weights.values())
         while len(times) < 100:
-            while wait_s := bucket.wait_s(nodes.clock.now(), per_s * share):
-                await asyncio.sleep(wait_s)
-            bucket.take(await nodes.spacings[name].wait(API, "requests", per_s))
+            await nodes.use_share(name, bucket, share)
             times.append(nodes.clock.now())
             await asyncio.sleep(chance.random() * (chance.random() < 0.1))
 
@@ -258,6 +271,21 @@ async def test_rate_is_exceeded_by_at_most_one_per_node(seed):
     for earlier, later in pairwise(times):
         excess = max(excess - (later - earlier) * per_s, 0) + 1
         assert excess <= 3 + 1e-6
+
+
+@in_virtual_time
+async def test_node_with_a_large_share_can_use_it():
+    nodes, senders = await Nodes(4, holders="abcdefghij").reject(), []
+
+    async def send(name):
+        bucket = TokenBucket()
+        while len(senders) < 240:
+            await nodes.use_share(name, bucket, (3 if name == "a" else 1) / 12)
+            senders.append(name)
+
+    await asyncio.gather(*map(send, nodes.holders))
+
+    assert senders.count("a") >= 55
 
 
 @in_virtual_time
