@@ -62,9 +62,6 @@ BOUNDED += ("AssignmentTable._shards", "CheckpointTable._shards", "RecordTable._
 PER_NODE = ("Core._nodes", "Dialler._recorded", "MoveTracker._deaths", "Transport._newest_boot")
 PER_NODE += ("GuardedSyncObj._SyncObj__lastResponseTime",)
 
-# This keeps one small entry for each group that has reached its `connections_per_node`.
-PER_GROUP = ("Permits._next_request_at",)
-
 
 @with_cluster
 async def test_nothing_grows_with_the_built_in_kinds(cluster):
@@ -86,7 +83,7 @@ async def check_growth(cluster, service):
         censuses.append(census(*service.nodes, pending_work()))
 
     grown = growing(censuses[WARM_UP_CYCLES:])
-    known = BOUNDED + PER_NODE + PER_GROUP
+    known = BOUNDED + PER_NODE
     leaks = [f"{owner}: {sizes}" for owner, sizes in grown.items() if not owner.startswith(known)]
     assert not leaks, "\n".join(leaks)
 
