@@ -96,10 +96,11 @@ def report(results: Results, rows: list[str], versions: list[str]) -> int:
         for key, runs in results.items()
     }
     missed = []
-    print(f"{'served (rejected)':22}" + "".join(f"{version:>16}" for version in versions))
+    print(f"{'served (rejected)':22}" + "".join(f"{version:>16}" for version in versions) + "  checkout's worst")
     for name in rows:
         cells = (f"{(one := medians[name, version]).served:.0%} ({one.rejected:.1%})" for version in versions)
-        print(f"{name:22}" + "".join(f"{cell:>16}" for cell in cells))
+        worst = min(run.served for run in results[name, CHECKOUT])
+        print(f"{name:22}" + "".join(f"{cell:>16}" for cell in cells) + f"{worst:>18.0%}")
         row, result = ROWS[name], medians[name, CHECKOUT]
         if result.served < row.served_min or (result.rejected >= REJECTED_MAX and not row.event):
             missed.append(name)
