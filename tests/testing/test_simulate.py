@@ -37,14 +37,27 @@ def test_a_seed_that_fails_is_printed_with_the_command_that_replays_it(
     monkeypatch.setattr(simulate, "live", live)
 
     assert simulate.main(["--seeds", "1-3", "--nodes", "5", "--profile", "network"]) == 1
-    first, second, last = capsys.readouterr().out.splitlines()
+    first, second, third, last = capsys.readouterr().out.splitlines()
 
     assert first == "seed 2 failed: r1 is held twice (and 1 more)"
     assert second == (
         "  replay: python -m pydrm.testing.simulate --seeds 2 --nodes 5 --profile network --seconds 30 --trace"
     )
+    assert third == "  also: so is r2"
     assert last.startswith("3 seeds, 5 nodes, profile network: 1 failed; 0.03 simulated hours, ")
     assert last.endswith(" simulated seconds per CPU second")
+
+
+@pytest.mark.parametrize(("arguments", "shown"), [([], 10), (["--trace"], 50)])
+def test_only_a_replay_prints_more_than_ten_violations(capsys, monkeypatch, arguments, shown):
+    violations = [f"a and b differ at index {index}" for index in range(50)]
+    monkeypatch.setattr(simulate, "live", lambda seed, **options: Life(violations, [], 34.0, ""))
+
+    lines = printed(capsys, "--seeds", "1", *arguments)
+
+    first, *others = [line for line in lines if "differ" in line]
+    assert first == "seed 1 failed: a and b differ at index 0 (and 49 more)"
+    assert others == [f"  also: {violation}" for violation in violations[1:shown]]
 
 
 def test_several_sizes_run_in_sequence(capsys: pytest.CaptureFixture[str]):
