@@ -221,6 +221,36 @@ def test_reconnect_ends_a_failure_or_a_quarantine_but_no_pause(state: str, error
     asyncio.run(scenario())
 
 
+@pytest.mark.parametrize("action", ["reconnect", "change"])
+@pytest.mark.parametrize("kind", ["websocket", "http_stream", "http_poll"])
+def test_repair_outlasts_a_login_that_is_about_to_fail_permanently(kind: str, action: str) -> None:
+    async def scenario() -> None:
+        account, logins, is_repaired = Account(), [], asyncio.Event()
+        hook = "on_request" if kind == "http_poll" else "on_connect"
+
+        @getattr(account.drm, hook)
+        async def login(request: object) -> None:
+            logins.append(account.status)
+            if account.status != 200:
+                await is_repaired.wait()
+                raise Permanent("revoked")
+
+        async with account.holding(kind, **{hook: "login"}):
+            await until(lambda: logins)
+
+            await account.repair()
+            if action == "change":
+                await account.drm.add(Resource("r1", **account.fields, values={"version": 2}))
+            else:
+                await account.drm.reconnect("r1")
+            is_repaired.set()
+
+            await until(lambda: account.accepted and account.row["state"] == "open")
+            assert logins == [401, 200]
+
+    asyncio.run(scenario())
+
+
 def test_reconnect_makes_a_quarantined_poll_request_at_once() -> None:
     async def scenario() -> None:
         account = Account(give_up_after=1, quarantine=HOUR_S)
