@@ -17,6 +17,7 @@ import pytest
 
 from pydrm.agent.budgets import full_node, reconnect_spread, widening
 from pydrm.agent.leader import timers
+from pydrm.agent.reports import reporter
 from pydrm.core.decide import nodes
 from pydrm.core.state import history
 from pydrm.core.state.records import events
@@ -24,6 +25,7 @@ from pydrm.engine.membership import divergence
 from pydrm.handlers.http import client
 from pydrm.handlers.webhook import receiver_log
 from pydrm.monitoring import instruments, meters
+from pydrm.system import threads
 from tests.real_kinds import features
 from tests.real_kinds.app import register
 from tests.real_kinds.census import census, growing
@@ -41,6 +43,7 @@ LIMITS = [
     (reconnect_spread, "_THIRD_PARTIES_MAX", 4),
     (widening, "_HOSTS_MAX", 4),
     (timers, "_ENTRIES_IDLE_MAX", 2),
+    (reporter, "_GIVEN_UP_SAMPLE", 2),
     (divergence, "_INDEXES_KEPT", 1),
     (client, "DNS_CACHE_MAX", 4),
     (nodes, "LEFT_KEPT", 1),
@@ -76,6 +79,10 @@ async def test_nothing_grows_with_sources_custom_kinds_and_limits(cluster):
 async def check_growth(cluster, service):
     for limit in LIMITS:
         cluster.cleanups.enter_context(mock.patch.object(*limit))
+    # aiohttp would expire idle connections in real time, so that they would pile up on a fast machine.
+    cluster.cleanups.enter_context(mock.patch("aiohttp.connector.monotonic", cluster.clock.now))
+    # This weak set includes the finished threads that only the captured log records keep alive.
+    cluster.cleanups.enter_context(mock.patch.object(threads.threading, "_dangling", None))
     await service.start()
     censuses = []
     for number in range(WARM_UP_CYCLES + CYCLES):
