@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import gc
 import random
+import weakref
 import zlib
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
@@ -417,3 +419,23 @@ async def test_truncated_last_line_is_not_delivered(half: bytes, caplog: pytest.
         assert "in the middle of a line" in (await app.failure())[1]
         await until(lambda: app.data[:3] == ["1", '{"n": 2}', "known length"])
         assert caplog.text.count("in the middle of a line, which is not delivered") == 1
+
+
+@in_loop
+async def test_responses_that_were_closed_during_a_read_are_freed() -> None:
+    responses = []
+
+    async def reconnect(event: StreamEvent) -> None:
+        session = event.hold._connection
+        responses.append(weakref.ref(session._response))
+        if len(responses) < 2:
+            asyncio.get_running_loop().call_soon(session.reconnect, "a test")
+
+    async with serving(streams(b"retry: 1\ndata: a\n\n")) as app:
+        app.react = reconnect
+        app.hold()
+        await until(lambda: len(responses) == 2)
+
+    app.events.clear()  # each refers to its connection
+    gc.collect()
+    assert responses[0]() is None
