@@ -39,6 +39,7 @@ RELEASES = {
     "7f132ce": 9,
     "eb46e39": 9,
     "3ac2443": 9,
+    "9d284c3": 9,
 }
 
 # In the archive, beside the directories: what the nodes showed just before they were killed.
