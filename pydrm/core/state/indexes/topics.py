@@ -10,15 +10,22 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from pydrm.text.escaping import invisible_in
+
 TOPIC_BYTES_MAX = 255
 
 _ONE = "*"
 _ANY = "#"
 
 
-def topic_problem(topic: str) -> str:
-    """Return an error message if *topic* is invalid, otherwise ""."""
-    return _problem(topic, wild=False)
+def topic_problem(topic: str, *, in_log: bool = False) -> str:
+    """
+    Return an error message if *topic* is invalid, otherwise "".
+
+    Args:
+        in_log: Skip `str.isprintable`, which depends on the Python version. The proposer has checked that.
+    """
+    return _problem(topic, wild=False, in_log=in_log)
 
 
 def pattern_problem(pattern: str) -> str:
@@ -26,8 +33,8 @@ def pattern_problem(pattern: str) -> str:
     return _problem(pattern, wild=True)
 
 
-def _problem(text: str, *, wild: bool) -> str:
-    if not text or not text.isprintable() or " " in text:
+def _problem(text: str, *, wild: bool, in_log: bool = False) -> str:
+    if not text or invisible_in(text) or not (in_log or text.isprintable()) or " " in text:
         return "must be words with dots between them, without spaces or control characters"
     if len(text.encode(errors="replace")) > TOPIC_BYTES_MAX:
         return f"is longer than {TOPIC_BYTES_MAX} bytes"
