@@ -10,6 +10,7 @@ from pydrm.core.state.responses import CommandResponse, Done, Reason, Rejected
 from pydrm.core.state.state import State
 from pydrm.errors import ClusterRefused, DrmError, Outdated, Superseded, Unavailable
 from pydrm.system.backoff import Backoff
+from pydrm.system.bugs import record_bug
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
 
@@ -55,6 +56,7 @@ async def propose_once(proposer: Proposer, command: Command) -> CommandResponse:
             error,
             extra=event("request.impossible"),
         )
+        record_bug(error)
         return Rejected(Reason.INVALID, str(error))
 
 

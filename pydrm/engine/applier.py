@@ -16,6 +16,7 @@ from pydrm.core.state.state import State
 from pydrm.engine.participant import Participant
 from pydrm.engine.requests.proposals import Proposals
 from pydrm.errors import Outdated
+from pydrm.system.bugs import record_bug
 from pydrm.system.log import event, get_logger
 
 _log = get_logger(__name__)
@@ -63,6 +64,7 @@ class Applier:
                 _log.error(
                     "a bug in the state machine: %r was rejected", request, exc_info=outcome.bug, extra=event("bug")
                 )
+                record_bug(outcome.bug)
             settings = self._state.settings
             if settings is not None and exceeds(settings):
                 # From the next request on, other nodes may propose commands of that protocol.

@@ -23,6 +23,7 @@ from pydrm.engine.runtime.host import Host
 from pydrm.engine.snapshots.snapshotter import Snapshotter
 from pydrm.errors import DiskFailed, DrmError
 from pydrm.monitoring.instruments import Histogram
+from pydrm.system.bugs import record_bug
 from pydrm.system.debuggers import hide_from_debugger
 
 # An idle node writes little, so it may take a minute until its journal needs another block of the disk.
@@ -149,6 +150,7 @@ class Storage:
             failure = DiskFailed(f"writing to {self._path} failed: {error}. This node stops; check its disk")
         else:
             failure = DiskFailed(f"writing to {self._path} failed: {error!r}. This node stops")
+            record_bug(error)
         failure.__cause__ = error
         return failure
 

@@ -15,6 +15,7 @@ from threading import Lock
 from typing import Any, TypeVar
 
 from pydrm.errors import Unavailable
+from pydrm.system.bugs import record_bug
 from pydrm.system.log import event, get_logger
 
 _log = get_logger("pydrm.engine.mailbox")
@@ -59,8 +60,9 @@ class Mailbox:
         for call, arguments in posted:
             try:
                 call(*arguments)
-            except Exception:  # noqa: BLE001 (one failing call must not stop the others)
+            except Exception as error:  # noqa: BLE001 (one failing call must not stop the others)
                 _log.exception("a call from another thread failed: %r", call, extra=event("bug"))
+                record_bug(error)
 
 
 class Futures:

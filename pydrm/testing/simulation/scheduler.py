@@ -307,6 +307,11 @@ class SimLoop(asyncio.AbstractEventLoop):
         error = context.get("exception")
         self._scheduler.errors.append(f"{self.name}: {message}: {error!r}")
 
+    def _record_bug(self, error: BaseException) -> None:
+        """See `pydrm.system.bugs`."""
+        where = [f"{frame.f_code.co_qualname}, line {line}" for frame, line in walk_tb(error.__traceback__)]
+        self.call_exception_handler({"message": " in ".join(["a bug", *where[-1:]]), "exception": error})
+
     def get_task_factory(self) -> None:
         return None
 

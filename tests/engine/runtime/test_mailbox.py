@@ -90,6 +90,7 @@ async def test_a_call_that_is_posted_by_a_call_runs_after_earlier_ones():
 
 
 @on_a_loop
+@pytest.mark.plants_bug
 async def test_failing_receiver_does_not_drop_other_calls(caplog: pytest.LogCaptureFixture):
     """Its failure is logged, with its traceback."""
     ran = []
