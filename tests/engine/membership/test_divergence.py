@@ -79,6 +79,7 @@ def test_digest_at_an_unscheduled_index_is_ignored():
     assert [agreement.record(node, INDEX + 1, node, THREE) for node in THREE] == ["", "", ""]
 
 
+@pytest.mark.plants_bug
 def test_diverged_replica_fails_with_the_reason():
     sent, errors = [], []
     exchange = DigestExchange("a", State(), SimpleNamespace(voters=THREE), send=sent.append, failed=errors.append)
@@ -89,3 +90,17 @@ def test_diverged_replica_fails_with_the_reason():
 
     [error] = errors
     assert f"node a cannot trust its state: as of entry {INDEX} its state differs from that of b, c" in str(error)
+    assert exchange.is_outvoted
+
+
+@pytest.mark.plants_bug
+def test_tie_while_a_voter_is_down_is_logged_once_and_stops_no_node(caplog):
+    sent, errors = [], []
+    exchange = DigestExchange("a", State(), SimpleNamespace(voters=THREE), send=sent.append, failed=errors.append)
+
+    exchange.applied(INDEX)
+    for peer in ("b", "worker"):
+        exchange.receive(peer, replace(sent[0], digest="other"))
+
+    assert errors == []
+    assert caplog.messages == [f"as of entry {INDEX} the voters' states differ; see `pydrm docs voters`"]
