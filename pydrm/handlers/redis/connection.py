@@ -16,6 +16,7 @@ from pydrm.handlers.net.abort import abort, expect_close
 from pydrm.handlers.net.dial import dial
 from pydrm.handlers.net.libraries import require_attributes, require_methods
 from pydrm.handlers.net.read_buffer import share_read_buffer
+from pydrm.handlers.net.read_pauses import read_to_the_end
 from pydrm.handlers.net.tls import TlsContexts
 from pydrm.handlers.redis.server import RedisAddress
 
@@ -73,19 +74,17 @@ class GuardedConnection(Connection):
         target = self._target
         tls = await _tls.of(self._hold, **target.route.tls_files) if target.secure else None
         sock = await dial(self._hold, target.host, target.port, timeout_s=self._timeout_s, shared=self._shared)
-        try:
-            # As `asyncio.open_connection` does, with another protocol.
-            loop = asyncio.get_running_loop()
-            reader = asyncio.StreamReader(loop=loop)
-            protocol = _Protocol(reader, sock)
-            if tls is not None:
-                share_read_buffer(sock)
-            transport, _ = await loop.create_connection(
-                lambda: protocol, sock=sock, ssl=tls, server_hostname=target.host if tls else None
-            )
-        except BaseException:
-            sock.close()
-            raise
+        # As `asyncio.open_connection` does, with another protocol.
+        loop = asyncio.get_running_loop()
+        reader = asyncio.StreamReader(loop=loop)
+        protocol = _Protocol(reader, sock)
+        if tls is not None:
+            share_read_buffer(sock)
+        # The transport closes the socket, also after a cancellation. Closing it here would leave its number registered
+        # with the loop, and the next socket that gets that number could not connect.
+        transport, _ = await loop.create_connection(
+            lambda: protocol, sock=sock, ssl=tls, server_hostname=target.host if tls else None
+        )
         self._stream = protocol
         self._reader = reader
         self._writer = self.writer = asyncio.StreamWriter(transport, protocol, reader, loop)
@@ -110,6 +109,7 @@ class _Protocol(asyncio.StreamReaderProtocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._connection = transport
+        read_to_the_end(transport)
         super().connection_made(transport)
 
     def eof_received(self) -> bool | None:
