@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import tracemalloc
 
 import pytest
 
@@ -34,3 +35,16 @@ def test_valid_characters_are_preserved() -> None:
     value = {"text": '\U0001f600 \\ " \x00'}
 
     assert json_message(json.dumps(value)) == value
+
+
+def test_invalid_json_takes_no_memory_for_each_escape() -> None:
+    body = b'"' + rb"\u4e2d\n" * 50_000
+    tracemalloc.start()
+    try:
+        with pytest.raises(ValueError, match="truncated"):
+            json_message(body)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+
+    assert peak < 5 * len(body)
