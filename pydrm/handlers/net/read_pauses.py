@@ -12,6 +12,7 @@ import contextlib
 import fcntl
 import sys
 import termios
+from typing import Any, cast
 
 # After a pause, the server needs a few round trips to send what it has held back. It gets as long as the pause has
 # lasted, up to this, so a feed that only pauses briefly is soon known to keep up.
@@ -64,6 +65,20 @@ class ReadPauses:
 
     def _end_refill(self) -> None:
         self._refills -= 1
+
+
+def read_to_the_end(transport: asyncio.BaseTransport | None) -> None:
+    """
+    On uvloop, keep a TLS *transport* from reading its socket while it still has bytes to pass on.
+
+    A paused one reads 256 KiB ahead, and uvloop discards those bytes if it meets the end of the connection there.
+    asyncio keeps them, and must read ahead: it then stops writing to a closed server, whose reset would discard them.
+    """
+    if isinstance(asyncio.get_running_loop(), asyncio.BaseEventLoop):
+        return
+    # A transport without TLS has no such method, and a closed one may have lost its attributes.
+    with contextlib.suppress(AttributeError):
+        cast("Any", transport).set_read_buffer_limits(high=1, low=0)
 
 
 def _unread_bytes(transport: asyncio.BaseTransport | None) -> int:

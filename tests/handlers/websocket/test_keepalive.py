@@ -303,3 +303,32 @@ def test_ping_timeout_counts_while_a_reply_makes_no_progress(bytes_per_s: int, i
 
     with VirtualTime() as clock:
         clock.run(scenario())
+
+
+@pytest.mark.parametrize(("fragments", "size"), [(1000, 4096), (10_000, 100)])
+def test_fragmented_message_may_exceed_the_read_ahead_limit(fragments: int, size: int) -> None:
+    has_pong = asyncio.Event()
+
+    async def behave(connection: ServerConnection) -> None:
+        await connection.send([bytes(size)] * fragments)
+        await (await connection.ping())
+        has_pong.set()
+        await connection.wait_closed()
+
+    messages = asyncio.run(held_at(behave, lambda held: until(has_pong.is_set), max_size=fragments * size))
+
+    assert list(map(len, messages)) == [fragments * size]
+
+
+def test_nothing_is_delivered_after_an_oversized_message() -> None:
+    is_closed = asyncio.Event()
+
+    async def behave(connection: ServerConnection) -> None:
+        for text in ("first", "x" * 3000, "third"):
+            await connection.send(text)
+        await connection.wait_closed()
+        is_closed.set()
+
+    messages = asyncio.run(held_at(behave, lambda held: until(is_closed.is_set), max_size=2000))
+
+    assert set(messages) == {"first"}
