@@ -8,10 +8,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 import attrs
+from multidict import CIMultiDict, CIMultiDictProxy
 
 from pydrm.agent.handles.failure import FailedAttempt
 from pydrm.agent.handles.hold import Hold
@@ -20,7 +21,7 @@ from pydrm.handlers.delivery.callbacks import Callback, Callbacks, Decode, call,
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.decoding import copied, decoded
 from pydrm.handlers.delivery.retries import Retried
-from pydrm.handlers.http.response import HttpResponse
+from pydrm.handlers.http.response import HttpResponse, all_lines, header_lines
 from pydrm.handlers.http_poll.failures import Failures
 from pydrm.handlers.http_poll.plan import PollPlan
 from pydrm.handlers.http_poll.position import Following, following, url_of
@@ -91,7 +92,8 @@ class Notifier:
     def _response(self, fetched: HttpResponse, changed: bool) -> Response:
         data = self._data(fetched)
         url = url_of(self._progress.position.target, self._plan.url)
-        return Response(data, self._hold, status=fetched.status, headers=fetched.headers, changed=changed, url=url)
+        headers = _with_all_links(fetched.headers)
+        return Response(data, self._hold, status=fetched.status, headers=headers, changed=changed, url=url)
 
     def _data(self, fetched: HttpResponse) -> Any:
         if fetched.status == 304 or _has_no_value(self._plan, fetched):
@@ -162,6 +164,20 @@ class Notifier:
     def _following(self, returned: object) -> Following | None:
         """Parse the result of `next_request`. Raises ValueError if it is invalid."""
         return following(returned, self._plan.url, self._progress.position.target)
+
+
+class _JoinedLinks(CIMultiDictProxy[str]):
+    """Looking up Link gives all its lines, because any may name the next page. `getall` still lists them."""
+
+    def __getitem__(self, name: str) -> str:
+        return all_lines(self, name) if name.lower() == "link" else super().__getitem__(name)
+
+    def get(self, key: str, default: Any = None) -> Any:
+        return self[key] if key.lower() == "link" else super().get(key, default)
+
+
+def _with_all_links(headers: Mapping[str, str]) -> Mapping[str, str]:
+    return _JoinedLinks(CIMultiDict(headers)) if len(header_lines(headers, "Link")) > 1 else headers
 
 
 def _has_no_value(plan: PollPlan, fetched: HttpResponse) -> bool:

@@ -19,7 +19,7 @@ from multidict import CIMultiDict, CIMultiDictProxy
 from pydrm.agent.handles.failure import FailedAttempt
 from pydrm.handlers.http.conditional import NO_VALIDATORS, Validators
 from pydrm.handlers.http.page_cache import CachedPage, PageCache, may_be_page_error
-from pydrm.handlers.http.response import HttpResponse
+from pydrm.handlers.http.response import HttpResponse, all_lines
 from pydrm.handlers.http_poll.page import Page, Reported
 from pydrm.handlers.http_poll.plan import PollPlan
 from pydrm.handlers.http_poll.position import DIGESTS_MAX, Following, PollPosition
@@ -104,7 +104,7 @@ class Pagination:
         if self.ends_if_unchanged(page.before):
             return Step.SKIP_LIST
         # The body of a full last page stays the same when a header starts to name the next one.
-        is_linked = not page.before.target and "next" in page.fetched.headers.get("Link", "")
+        is_linked = not page.before.target and "next" in all_lines(page.fetched.headers, "Link")
         return Step.FOLLOW if page.before.is_in_list or is_linked or self.checks_links else Step.END
 
     def page_reported(self, page: Page, step: Step, follow: Following | None) -> Reported:
