@@ -10,6 +10,7 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.errors import Permanent, Temporary
 from pydrm.handlers.fields.reader import read_held
 from pydrm.handlers.fields.route import Route, route_fields
+from pydrm.handlers.fields.secret_files import SecretFiles
 from pydrm.handlers.fields.secrets import Secrets, is_reference
 from pydrm.handlers.http.request_hook import OutgoingRequest
 from pydrm.handlers.webhook.subscription import (
@@ -30,6 +31,7 @@ class Envelope:
         headers: Headers to send in addition to those of Standard Webhooks.
         route: The proxy and TLS settings.
         secrets: Those in the URL and the headers.
+        files: The files of all its secrets, including the keys and the proxy.
     """
 
     subscription: WebhookSubscription
@@ -37,6 +39,7 @@ class Envelope:
     headers: Mapping[str, str]
     route: Route
     secrets: Secrets
+    files: SecretFiles
 
     @classmethod
     async def held(cls, hold: Hold) -> Envelope:
@@ -50,10 +53,13 @@ class Envelope:
         references = url_references(hold.resource) if has_url_secrets(hold.resource) else []
         in_url = Secrets({reference[1:-1]: await read_secret(reference) for reference in references})
         subscription = read_held(hold, in_url, lambda read: WebhookSubscription.of(read, in_url))
-        keys = []
+        keys, others = [], {}
         for secret in subscription.secrets:
+            text = await read_secret(secret)
+            if is_reference(secret):
+                others[secret[1:-1]] = text
             try:
-                keys.append(key_of(await read_secret(secret)))
+                keys.append(key_of(text))
             except ValueError as error:
                 raise Permanent(f"the value of {secret if secret.startswith('{') else 'a secret'} {error}") from None
         headers = {name: await read_secret(value) for name, value in subscription.headers.items()}
@@ -64,7 +70,10 @@ class Envelope:
         sent = Secrets({**in_url.values, **in_headers})
         if sent.values:
             hold.redact_with("webhook", sent.redact)
-        return cls(subscription, tuple(keys), headers, await Route.held(hold, route_fields(hold.resource)), sent)
+        if "proxy" in (names := route_fields(hold.resource)):
+            others.update((await Secrets.held(hold, ["proxy"])).values)
+        files = SecretFiles({**others, **sent.values})
+        return cls(subscription, tuple(keys), headers, await Route.held(hold, names), sent, files)
 
     def keys_for(self, request: OutgoingRequest) -> tuple[bytes, ...]:
         """Check what a hook has set in *request*, and return the signing keys. Raises Temporary if it is invalid."""
