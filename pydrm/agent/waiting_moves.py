@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from pydrm.agent.budgets.limiter import Limiter
 from pydrm.agent.handles.handle import Handle
+from pydrm.agent.handles.retry_schedule import FAILING_S
 from pydrm.agent.handles.table import HandleTable
 from pydrm.agent.handles.traits import traits_of
 from pydrm.agent.local_node import LocalNode
@@ -138,8 +139,29 @@ class WaitingMoves:
         ends_at = _Stop.OVERDUE if requirements_of(record.definition).apart else _Stop.DUE
         return self._stop >= ends_at or assignment.target.node == self._node.name
 
+    def overlaps_in_vain(self, handle: Handle) -> bool:
+        """
+        Return whether *handle* cannot restore the connection that it keeps for `overlap`, and so must be released.
+
+        During a move, the cluster ignores give-ups, and the failures of the target and of an outdated definition.
+        A brief failure is no reason, because the target isn't open either, and may never be.
+        """
+        if not handle.has_failed or handle.hold is None:
+            return False
+        state = self._node.cluster.state
+        assignment, record = state.assignments.get(handle.key), state.records.get(handle.key[0])
+        if assignment is None or record is None or assignment.phase is not Phase.OPENING:
+            return False
+        if not record.definition.overlap or assignment.holder is None or assignment.holder.token != handle.token:
+            return False
+        since_ms = handle.hold._attempts.verdict.since_ms
+        failing_s = round(self._node.clock.wall() - since_ms / 1000) if since_ms else 0
+        return handle.condition is Condition.FAILED or failing_s >= FAILING_S
+
     def changed(self, handle: Handle) -> None:
-        """Tell `arrivals` about the condition of *handle*."""
+        """Tell `arrivals` about the condition of *handle*, and end an overlap that has become useless."""
+        if self.overlaps_in_vain(handle):
+            self._reconcile([handle.key])
         now = self._node.clock.now()
         if handle.condition is Condition.READY:
             self.arrivals.ready(handle.key, now)

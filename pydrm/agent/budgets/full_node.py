@@ -90,11 +90,11 @@ class FullNode:
         if Candidates(self._node.cluster.state).room(group, self._node.name) >= 0:
             return  # a resource that is leaving will return its permit
         for take, with_room, untried in self._destinations(group, waiting):
-            if with_room and not untried and self._has_waited(take, nodes=len(with_room)):
-                status = self._status_of((take.resource, take.slot), take.token)
+            status = self._status_of((take.resource, take.slot), take.token) if with_room and not untried else None
+            # `reconnect` ends the wait, as it ends a quarantine.
+            if status is not None and (self._has_waited(take, nodes=len(with_room)) or status.is_retry_requested):
                 # This is repeated until it takes effect, because a newer status may replace the report.
-                if status is not None:
-                    status.prove()
+                status.prove()
 
     def _destinations(self, group: str, waiting: Iterable[Take]) -> Iterator[tuple[Take, set[str], set[str]]]:
         """Yield each of *waiting* with its eligible nodes that have room, and those of them that haven't failed."""

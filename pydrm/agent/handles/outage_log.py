@@ -112,10 +112,12 @@ class OutageLog:
 
     def _count(self) -> None:
         failing = {name: len(outage.resources) for name, outage in self._outages.items()}
+        # There are none if the resources have moved, or wait for a long time.
+        attempts = f"; {counted(self._attempts, 'failed attempt')} on this node since the last count"
         logger.warning(
-            "still failing: %s; %s on this node since the last count",
+            "still failing: %s%s",
             _listed(failing, "resource"),
-            counted(self._attempts, "failed attempt"),
+            attempts if self._attempts else "",
             extra=event("outage.continues", node=self._node.name, count=sum(failing.values())),
         )
         self._attempts, self._count_at = 0, self._node.clock.now() + COUNT_INTERVAL_S

@@ -8,6 +8,7 @@ import pytest
 from pydrm.agent.handles.outage_log import NAMED_MAX
 from pydrm.agent.move_log import MoveLog
 from pydrm.core.state.records.failures import Failing, Fault
+from pydrm.errors import Temporary
 from tests.agent.scripted import Provider, in_virtual_time, raising, responding, working
 from tests.core.build import numbered
 
@@ -72,3 +73,13 @@ async def test_end_of_a_brief_outage_is_no_warning(caplog):
     await asyncio.sleep(90)
 
     assert [one.levelname for one in caplog.records if one.event_name.startswith("outage.")] == ["INFO"]
+
+
+@in_virtual_time
+async def test_count_omits_the_attempts_if_there_were_none(caplog):
+    provider = Provider(raising(lambda: Temporary("closed for the day", delay=86_400)))
+    provider.add("r")
+    await asyncio.sleep(700)
+
+    counts = [one.getMessage() for one in caplog.records if one.event_name == "outage.continues"]
+    assert ["failed attempt" in text for text in counts] == [True, False]

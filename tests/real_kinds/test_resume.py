@@ -1,0 +1,68 @@
+"""`resume` on one node, while a connection on another logs in."""
+
+import asyncio
+
+import pytest
+from aiohttp import web
+
+from pydrm import Permanent, Websocket
+from tests.real_kinds.cluster import with_cluster
+
+pytestmark = pytest.mark.slow
+
+
+class Account:
+    """A websocket whose login takes a second, and fails permanently unless the saved token is the valid one."""
+
+    def __init__(self):
+        self.saved = self.valid = "old"
+        self.logins = []
+
+    async def open(self, cluster):
+        _, drm = await cluster.start_pair(lambda drm: drm.on_connect("login")(self._login))
+        await drm.add(Websocket("r", url=f"ws://{await cluster.serve_http(self._accept)}/", on_connect="login"))
+        await asyncio.sleep(70)
+        self.logins.clear()
+        return drm
+
+    async def revoke(self):
+        self.valid = "new"
+        await self._connection.close(code=4001)
+
+    async def _login(self, connect):
+        self.logins.append(token := self.saved)
+        await asyncio.sleep(1)
+        if token != self.valid:
+            raise Permanent("revoked")
+
+    async def _accept(self, request):
+        connection = self._connection = web.WebSocketResponse()
+        await connection.prepare(request)
+        await connection.receive()
+        return connection
+
+
+@pytest.mark.parametrize("after_s", [0.001, 0.5])  # at first, the cluster still shows it as open
+@with_cluster
+async def test_resume_outlasts_a_login_with_the_old_token(cluster, after_s):
+    drm = await (account := Account()).open(cluster)
+    await account.revoke()
+    await asyncio.sleep(after_s)
+
+    account.saved = "new"
+    await drm.resume("r")
+    await asyncio.sleep(10)
+
+    assert (account.logins, drm.resources()[0]["state"]) == (["old", "new"], "open")
+
+
+@with_cluster
+async def test_resume_of_an_open_or_failed_connection_adds_no_other_login(cluster):
+    drm = await (account := Account()).open(cluster)
+    counts = []
+    for action in (lambda: drm.resume("r"), account.revoke, lambda: drm.resume("r")):
+        await action()
+        await asyncio.sleep(10)
+        counts.append(len(account.logins))
+
+    assert counts == [0, 1, 2]
