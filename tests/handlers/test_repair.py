@@ -16,7 +16,7 @@ from redis.asyncio import Redis
 from pydrm import ClusterRefused, Hold, Message, Permanent, Resource, ResourceManager, Temporary
 from pydrm.agent.handles import early_attempts
 from pydrm.agent.relay import reconnect
-from pydrm.handlers.webhook import dispatcher
+from pydrm.handlers.webhook import judge
 from pydrm.handlers.websocket import failures
 from pydrm.system.backoff import Backoff
 from tests.handlers.http_server import site
@@ -44,7 +44,7 @@ def long_waits(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make each backoff of a resource last an hour, so that only an early attempt can open it."""
     next_s = Backoff.next_s
     monkeypatch.setattr(Backoff, "next_s", lambda self: HOUR_S if self.cap_s > 1 else next_s(self))
-    monkeypatch.setattr(dispatcher, "delay_s", lambda tries, chance, schedule: HOUR_S if tries < 2 else None)
+    monkeypatch.setattr(judge, "delay_s", lambda tries, chance, schedule: HOUR_S if tries < 2 else None)
     monkeypatch.setattr(early_attempts, "WORKING_SPACING_S", 0.0)
     monkeypatch.setattr(early_attempts, "SPACING_S", 0.05)
     monkeypatch.setattr(reconnect, "SPACING_S", 0.05)

@@ -179,7 +179,7 @@ def test_hook_may_reset_an_expired_position(kind: str, resets: bool) -> None:
 
 @pytest.mark.parametrize("kind", [*HTTP_KINDS, "webhook", "closed"])
 def test_hook_learns_why_the_last_attempt_failed(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pydrm.handlers.webhook.dispatcher.delay_s", lambda *_: 0.01)
+    monkeypatch.setattr("pydrm.handlers.webhook.judge.delay_s", lambda *_: 0.01)
 
     async def refuse(request: web.Request) -> web.StreamResponse:
         if kind != "closed":

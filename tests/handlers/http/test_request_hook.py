@@ -12,7 +12,7 @@ from standardwebhooks import Webhook as Verifier
 
 from pydrm import Connect, HttpPoll, OutgoingRequest, Permanent, ResourceManager, Temporary, Webhook, Websocket
 from pydrm.errors import InvalidResource
-from pydrm.handlers.webhook import dispatcher
+from pydrm.handlers.webhook import judge
 from pydrm.handlers.websocket import failures
 from tests.handlers.http_server import Site, site
 from tests.waiting import until
@@ -155,8 +155,8 @@ def test_a_poll_whose_hook_fails_is_retried_before_its_interval_has_passed():
 def test_a_failing_hook_does_not_use_up_the_attempts_of_a_webhook(error: Exception, monkeypatch: pytest.MonkeyPatch):
     """After ten failed attempts, the delivery would be a dead letter."""
     attempts: list[int] = []
-    monkeypatch.setattr(dispatcher, "delay_s", lambda tries, *_: attempts.append(tries) or 0.01)
-    monkeypatch.setattr(dispatcher, "_HOOK_RETRY_MAX_S", 0.01 if isinstance(error, OSError) else 3600)
+    monkeypatch.setattr(judge, "delay_s", lambda tries, *_: attempts.append(tries) or 0.01)
+    monkeypatch.setattr(judge, "_HOOK_RETRY_MAX_S", 0.01 if isinstance(error, OSError) else 3600)
     errors = [error] * 12
 
     async def scenario(drm: ResourceManager, provider: Provider) -> None:

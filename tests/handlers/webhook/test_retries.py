@@ -8,7 +8,7 @@ from aiohttp import web
 from pydrm import Webhook
 from pydrm.errors import InvalidResource
 from pydrm.handlers.fields.reader import FieldReader
-from pydrm.handlers.webhook import dispatcher
+from pydrm.handlers.webhook import judge
 from pydrm.handlers.webhook.schedule import delay_s
 from pydrm.handlers.webhook.subscription import FIELDS, WebhookSubscription
 from tests.handlers.webhook.deliveries import OTHER_SECRET, SECRET, dead, delivered, hook, run, statuses, verified
@@ -56,7 +56,7 @@ def test_delivery_is_a_dead_letter_after_its_schedule_and_can_be_discarded(retri
 @pytest.mark.parametrize("meanwhile", [None, "", "half a key"])
 def test_retry_reads_all_secrets_again(tmp_path, monkeypatch, meanwhile):
     """A secret that is missing or invalid for a moment neither uses up an attempt nor pauses the webhook."""
-    monkeypatch.setattr(dispatcher, "_HOOK_RETRY_MAX_S", 0.05)
+    monkeypatch.setattr(judge, "_HOOK_RETRY_MAX_S", 0.05)
     key, token, path = (tmp_path / name for name in ("key", "token", "path"))
 
     def write(*values):
