@@ -46,10 +46,13 @@ class PageLoop:
 
     async def run(self, *, is_forced: bool) -> tuple[PollPosition, HttpResponse]:
         """
-        Return the position for the next poll, and the last response. Raises HandlerError if the poll fails.
+        Return the position for the next poll, and the last response, even if a callback has failed on it.
 
         Args:
             is_forced: Whether `refresh` or `reconnect` has requested the poll, which is then unconditional.
+
+        Raises:
+            HandlerError: A failure ends the run; see `Failures`.
         """
         try:
             return await self._run_pass(is_forced=is_forced, after_rejection=False)

@@ -82,8 +82,12 @@ class Progress:
         if changed:
             self._note_checkpoint(self.position)
 
-    def poll_succeeded(self, position: PollPosition, *, is_delayed: bool) -> None:
-        """End the poll at *position*. It *is_delayed* if the server has asked for a later time than the regular one."""
+    def poll_answered(self, position: PollPosition, *, is_delayed: bool) -> None:
+        """
+        End the poll at *position*. Its responses were usable, although a callback may have failed on the last one.
+
+        It *is_delayed* if the server has asked for a later time than the regular one.
+        """
         self._stage = _Stage.IDLE
         position = replace(position, failures=0, status=0, by_proxy=False, failed_s=0.0, unusable="", is_long_poll=None)
         is_off_schedule = is_delayed or self._hold._attempts.is_early

@@ -58,7 +58,7 @@ class Claim(enum.Enum):
 class Scheduler:
     """
     Attributes:
-        regular_due_s: When the next poll is due if the current one succeeds, and the server asks for no delay.
+        regular_due_s: When the next poll is due if the current one gets a usable response that asks for no delay.
     """
 
     _plan: PollPlan
@@ -109,8 +109,12 @@ class Scheduler:
         self._progress.poll_began()
         self._delays.poll_began()
 
-    def poll_succeeded(self, position: PollPosition, last: HttpResponse) -> None:
-        """Make *position* due at the regular time, or later if the server has asked for that."""
+    def schedule_next(self, position: PollPosition, last: HttpResponse) -> None:
+        """
+        Make *position* due at the regular time, or later if the *last* response has asked for that.
+
+        This also schedules the retry of a failed callback, whose *position* has not advanced.
+        """
         # The response to a POST says nothing about a later POST (RFC 9110, section 9.3.3).
         fresh = fresh_s(last.headers) if self._plan.method != "POST" else 0.0
         delay_s = max(min(fresh, self._plan.fresh_max_s), self._delays.enforce())
@@ -122,7 +126,7 @@ class Scheduler:
             # After several pages, the current position has interval 0, so the next poll doesn't use the watermark.
             position = replace(position, interval_s=self._progress.position.interval_s)
             position = self._due_at(position, self.regular_due_s)
-        self._progress.poll_succeeded(position, is_delayed=is_delayed)
+        self._progress.poll_answered(position, is_delayed=is_delayed)
 
     async def _wait_for_budget(self) -> None:
         position = self._progress.position
