@@ -1,0 +1,27 @@
+"""The error that ends a run after a failed connection."""
+
+from __future__ import annotations
+
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+
+from pydrm import Permanent, Reconnect
+from pydrm.agent.handles.failure import FailedAttempt
+from pydrm.handlers.http.rejection import error_for
+
+
+@pytest.mark.parametrize(
+    ("attempt", "expected"),
+    [
+        (FailedAttempt("gone", 410, reached=True), Reconnect),
+        (FailedAttempt("banned", close_code=4004, reached=True, raised=Permanent), Permanent),
+    ],
+)
+def test_hook_gets_another_chance_after_410_but_no_other_permanent_failure(attempt, expected):
+    hold = SimpleNamespace(redact=str, last_checkpoint=5, _attempts=SimpleNamespace(last_failure=None))
+
+    error = error_for(attempt, hold, Random(0), has_hook=True)
+
+    assert (type(error), str(error)) == (expected, attempt.detail)
