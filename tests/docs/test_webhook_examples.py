@@ -9,12 +9,13 @@ import hashlib
 import hmac
 import importlib
 import inspect
+from functools import partial
 from unittest.mock import AsyncMock
 
 import pytest
 from aiohttp import web
 
-from pydrm import Message, Permanent, Unavailable, Websocket
+from pydrm import Message, Permanent, Unavailable, Webhook, Websocket
 from tests.docs.pages import blocks
 from tests.docs.recipes import recipe
 from tests.handlers.webhook.deliveries import SECRET, delivered, hook, run, verified
@@ -43,6 +44,26 @@ def test_receiver_can_tell_an_order_from_a_refund(monkeypatch):
         types = sorted(verified(one)["type"] for one in receiver.received)
         assert types == ["orders.created", "ping", "refunds.created", "refunds.created"]
         assert len(set(receiver.ids)) == 3
+
+    run(scenario)
+
+
+def test_each_customer_gets_its_own_events_with_its_own_key():
+    async def scenario(drm, receiver):
+        stored = {}
+        page = {"drm": drm, "Webhook": partial(Webhook, allow=["127.0.0.1/32"])}
+        page |= {"save_key": AsyncMock(side_effect=stored.__setitem__), "load_key": AsyncMock(side_effect=stored.get)}
+        await run_block("def subscribe", page, receiver)
+        async with Receiver() as other:
+            receivers = {7: receiver, 77: other}
+            keys = {customer: await page["subscribe"](customer, one.url) for customer, one in receivers.items()}
+            for customer in receivers:
+                await drm.publish(f"{customer}.orders.created", {"for": customer})
+            await delivered(drm)
+
+        assert keys[7] != keys[77]
+        for customer, one in receivers.items():
+            assert [verified(request, keys[customer]) for request in one.received] == [{"for": customer}]
 
     run(scenario)
 
