@@ -58,8 +58,8 @@ def websockets(count, prefix="r", **fields):
     return _resources(Websocket, "ws", count, prefix, fields)
 
 
-def polls(count, **fields):
-    return _resources(HttpPoll, "http", count, "r", fields)
+def polls(count, prefix="r", **fields):
+    return _resources(HttpPoll, "http", count, prefix, fields)
 
 
 def _resources(kind, scheme, count, prefix, fields):
