@@ -5,6 +5,7 @@ Invariant checks for a simulated cluster.
                      newer one. Replicas at the same index have the same digest. A voter that lost its disk does not
                      vote. No voter lacks an entry that it has confirmed; the others would reject that voter.
                      Every node that has applied an acknowledged change keeps it until it is superseded.
+                     With `overlap`, the next holder may have the resource open too, but only during the move.
     on each reply    The node that acknowledges a change has applied it.
     once settled     All acknowledged changes are in effect. Each resource is held exactly once, the load is as
                      balanced as possible, and nothing moves.
@@ -26,7 +27,7 @@ from pydrm.core.state.records.resource import Resource
 from pydrm.core.state.state import State
 from pydrm.engine import resource_of
 from pydrm.testing.simulation.node import SimulatedNode
-from pydrm.testing.simulation.third_party import SimThirdParty
+from pydrm.testing.simulation.third_party import Connection, SimThirdParty
 
 __all__ = ["Judge"]
 
@@ -54,6 +55,7 @@ class Judge:
         self._acknowledged_at: dict[str, tuple[str, int]] = {}
         self._checked_at: dict[str, tuple[object, int]] = {}  # by node: its process, and the index
         self.violations: list[str] = []
+        third_party._may_overlap = self._may_overlap
 
     def look(self) -> None:
         self._third_party.check_all()
@@ -78,6 +80,18 @@ class Judge:
             if seen[0] != digest and index > 0:
                 self.object(f"{node.name} and {seen[1]} differ at index {index}")
             self._check_durability(node, state, index)
+
+    def _may_overlap(self, connection: Connection) -> bool:
+        """Return whether *connection* belongs to the holder or the next holder of a resource with `overlap`."""
+        # A node that lags may still show a move that has ended.
+        running = (node for node in self._nodes if node.state is not None)
+        latest = max(running, key=lambda node: node.applied, default=None)
+        state = latest.state if latest is not None else None
+        if state is None or (record := state.records.get(connection.resource)) is None:
+            return False
+        assignment = state.assignments[connection.resource, 0]
+        tokens = {claim.token for claim in (assignment.holder, assignment.target) if claim is not None}
+        return record.definition.overlap and connection.token in tokens
 
     def _check_durability(self, node: SimulatedNode, state: State, index: int) -> None:
         cluster_id = _cluster_id(state)

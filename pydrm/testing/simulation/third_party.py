@@ -4,6 +4,9 @@ A simulated third party that checks that no resource is held twice and no stale 
 It inspects the connections that are actually open, not reports about them. A paused process cannot close anything, so
 a connection that it has open, or that is accepted during the pause, is exempt until the process has had `THAW_S`
 seconds to close it.
+
+With `overlap`, a resource may have two connections during a move: its holder's and its next holder's. Both work at
+once, and either may remain, so their tokens, positions and instants have no order.
 """
 
 from __future__ import annotations
@@ -160,6 +163,8 @@ class SimThirdParty:
         self._saved: dict[str, tuple[int, int]] = {}
         self._done: dict[str, tuple[int, Connection]] = {}
         self._restarts_position: set[str] = set()
+        # Only the cluster knows whether a resource is moving, so the `Judge` replaces this.
+        self._may_overlap: Callable[[Connection], bool] = lambda connection: False
 
     @property
     def stalls(self) -> bool:
@@ -234,8 +239,9 @@ class SimThirdParty:
         if newest is None or token > newest.token:
             self._newest[resource] = connection
         elif (token < newest.token or host is not newest.host) and self._is_accountable(host):
-            self._violate(
-                f"{host.name} opens {resource} with token {token} after {newest.host.name} used token {newest.token}"
+            self._out_of_order(
+                connection,
+                f"{host.name} opens {resource} with token {token} after {newest.host.name} used token {newest.token}",
             )
         self.moves += 1
         self._open.setdefault(resource, []).append(connection)
@@ -250,18 +256,20 @@ class SimThirdParty:
     def acted(self, connection: Connection) -> None:
         newest = self._newest[connection.resource]
         if newest.token > connection.token:
-            self._violate(
+            self._out_of_order(
+                connection,
                 f"{connection.host.name} acts for {connection.resource} with stale token {connection.token}; "
-                f"{newest.host.name} has token {newest.token}"
+                f"{newest.host.name} has token {newest.token}",
             )
 
     def did(self, connection: Connection, instant: int) -> None:
         """Record the action for *instant*, and check that a resource's instants are strictly increasing."""
         last, by = self._done.get(connection.resource, (-1, connection))
         if instant <= last and connection.resource not in self._restarts_position:
-            self._violate(
+            self._out_of_order(
+                connection,
                 f"{connection.host.name} repeats instant {instant} of {connection.resource} with token "
-                f"{connection.token}; {by.host.name} had reached instant {last} with token {by.token}"
+                f"{connection.token}; {by.host.name} had reached instant {last} with token {by.token}",
             )
         self._done[connection.resource] = (instant, connection)
 
@@ -273,9 +281,10 @@ class SimThirdParty:
     def went_on(self, connection: Connection, position: int) -> None:
         token, saved = self._saved.get(connection.resource, (0, 0))
         if connection.token >= token and position < saved and connection.resource not in self._restarts_position:
-            self._violate(
+            self._out_of_order(
+                connection,
                 f"{connection.host.name} resumes {connection.resource} from position {position} with token "
-                f"{connection.token}, but position {saved} was saved with token {token}"
+                f"{connection.token}, but position {saved} was saved with token {token}",
             )
 
     def may_begin_anew(self, resource: str) -> None:
@@ -308,7 +317,7 @@ class SimThirdParty:
     def check(self, resource: str) -> None:
         """Check that *resource* has at most one holder, not counting those that a pause prevented from closing."""
         eligible = [connection for connection in self._open.get(resource, ()) if self._is_accountable(connection.host)]
-        if len(eligible) > 1:
+        if len(eligible) > 1 and not self._is_move(eligible):
             who = " and ".join(f"{connection.host.name} (token {connection.token})" for connection in eligible)
             self._violate(f"{resource} is held by {who}")
 
@@ -316,6 +325,14 @@ class SimThirdParty:
         for resource, connections in self._open.items():
             if len(connections) > 1:
                 self.check(resource)
+
+    def _is_move(self, connections: list[Connection]) -> bool:
+        tokens = {connection.token for connection in connections}
+        return len(connections) == len(tokens) == 2 and all(map(self._may_overlap, connections))
+
+    def _out_of_order(self, connection: Connection, what: str) -> None:
+        if not self._may_overlap(connection):
+            self._violate(what)
 
     def _is_accountable(self, host: Host) -> bool:
         return not host.paused and self._now() - host.thawed_at > THAW_S
