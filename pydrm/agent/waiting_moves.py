@@ -150,11 +150,9 @@ class WaitingMoves:
             return False
         state = self._node.cluster.state
         assignment, record = state.assignments.get(handle.key), state.records.get(handle.key[0])
-        if assignment is None or record is None or assignment.phase is not Phase.OPENING:
+        if token_kept_for_overlap(assignment, record) != handle.token:
             return False
-        if not record.definition.overlap or assignment.holder is None or assignment.holder.token != handle.token:
-            return False
-        since_ms = handle.hold._attempts.verdict.since_ms
+        since_ms = handle.hold._attempts.work.disconnected_since_ms
         failing_s = round(self._node.clock.wall() - since_ms / 1000) if since_ms else 0
         return handle.condition is Condition.FAILED or failing_s >= FAILING_S
 
@@ -196,6 +194,13 @@ class WaitingMoves:
         state = self._node.cluster.state
         mine = map(state.assignments.get, state.held_by(self._node.name, self._node.incarnation))
         return [one.key for one in mine if one is not None and one.phase is Phase.OPENING]
+
+
+def token_kept_for_overlap(assignment: Assignment | None, record: Record | None) -> int:
+    """Return the token of the holder if it waits for its target to open the resource, or else 0."""
+    if assignment is None or record is None or assignment.holder is None:
+        return 0
+    return assignment.holder.token if assignment.phase is Phase.OPENING and record.definition.overlap else 0
 
 
 def connected_to(handle: Handle) -> str:

@@ -42,3 +42,31 @@ async def test_previous_definition_only_lasts_as_long_as_it_works(cluster, give_
 
     assert drm.resource("feed")["cause"] == "the server responded with HTTP 404"
     assert [row["id"] for row in drm.status()["failing"]["longest"]] == ["feed"]
+
+
+@with_cluster
+async def test_failing_callback_does_not_make_a_brief_disconnect_final(cluster):
+    transports = []
+
+    async def respond(request):
+        if request.path != "/old":
+            return web.Response(status=404)
+        transports.append(request.transport)
+        await (socket := web.WebSocketResponse()).prepare(request)
+        for _ in range(5):
+            await socket.send_str("tick")
+        await socket.receive()
+        return socket
+
+    async def store(message):
+        raise RuntimeError("the database is down")
+
+    drm, address = await cluster.start_node(lambda drm: drm.on_message(store)), await cluster.serve_http(respond)
+    for path in ("old", "new"):
+        await drm.add(Websocket("feed", url=f"ws://{address}/{path}", overlap=True, on_message="store"))
+        await asyncio.sleep(30)
+
+    transports[0].abort()
+    await asyncio.sleep(30)
+
+    assert [transport.is_closing() for transport in transports] == [True, False]
