@@ -3,8 +3,9 @@
 
 A check must not harm a resource whose old value still works:
 
-    Rule 1.  Resources share the reads of a file, because thousands may use the same one.
-    Rule 2.  A file that is missing, empty or slow counts as unchanged.
+    Rule 1.  Resources share the reads of a file, because thousands may use the same one. Managers with different
+             secret policies don't, because a symlink may come to name a file that only one of them may read.
+    Rule 2.  A file that is missing, empty, forbidden or slow counts as unchanged.
     Rule 3.  Checks have their own thread, so a hanging file system doesn't keep other resources from opening.
 """
 
@@ -18,6 +19,8 @@ from weakref import WeakValueDictionary
 
 import attrs
 
+from pydrm.agent.handles.run import CURRENT_HOLD
+from pydrm.agent.handles.secret_policy import SecretPolicy, policy_of
 from pydrm.handlers.fields.secrets import SecretMissing, read_reference
 from pydrm.system.threads import Pool
 
@@ -26,7 +29,7 @@ FRESH_S = 5.0
 PATIENCE_S = 1.0
 
 _thread = Pool(1, "pydrm secret files")
-_files: WeakValueDictionary[tuple[int, str], _File] = WeakValueDictionary()
+_files: WeakValueDictionary[tuple[int, int, str], _File] = WeakValueDictionary()
 
 
 class SecretFiles:
@@ -35,10 +38,10 @@ class SecretFiles:
     __slots__ = ("_read_at", "_values")
 
     def __init__(self, values: Mapping[str, str]) -> None:
-        loop = asyncio.get_running_loop()
+        loop, policy = asyncio.get_running_loop(), policy_of(CURRENT_HOLD.get())
         self._read_at = loop.time()
         self._values = tuple(
-            (_files.setdefault((id(loop), reference), _File(loop, reference)), value)
+            (_files.setdefault((id(loop), id(policy), reference), _File(loop, policy, reference)), value)
             for reference, value in values.items()
             if reference.startswith("file:")
         )
@@ -55,6 +58,7 @@ class SecretFiles:
 @attrs.define(eq=False, repr=False)
 class _File:
     _loop: asyncio.AbstractEventLoop
+    _policy: SecretPolicy  # keeps its id in `_files` from being reused
     _reference: str
     _read: asyncio.Future[str] | None = None
     _began: float = -inf
