@@ -47,17 +47,19 @@ def test_each_brief_failure_gets_a_brief_wait():
     run(scenario, quarantine=3600)
 
 
-def test_reconnect_ends_the_wait_for_one_round():
+@pytest.mark.parametrize("call", ["reconnect", "resume"])
+def test_retry_now_ends_the_wait_for_one_round(call):
     async def scenario(drm, provider):
         await fill(drm, provider)
 
         with provider.failing(401, only=one_customer):
             await asyncio.sleep(400)
-            await drm.reconnect("r0")
+            for _ in range(10):
+                await getattr(drm, call)("r0")
             await asyncio.sleep(60)
             assert len(provider.attempts_in_last(60)) == 1
 
-        await drm.reconnect("r0")
+        await getattr(drm, call)("r0")
         await provider.until_open(6, 15)
 
     run(scenario, quarantine=3600)

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from aiohttp import web
 
-from pydrm import Permanent, Websocket
+from pydrm import Permanent, Resource, Websocket
 from tests.real_kinds.cluster import with_cluster
 
 pytestmark = pytest.mark.slow
@@ -20,7 +20,8 @@ class Account:
 
     async def open(self, cluster):
         _, drm = await cluster.start_pair(lambda drm: drm.on_connect("login")(self._login))
-        await drm.add(Websocket("r", url=f"ws://{await cluster.serve_http(self._accept)}/", on_connect="login"))
+        self.url = f"ws://{await cluster.serve_http(self._accept)}/"
+        await drm.add(Websocket("r", url=self.url, on_connect="login"))
         await asyncio.sleep(70)
         self.logins.clear()
         return drm
@@ -66,3 +67,37 @@ async def test_resume_of_an_open_or_failed_connection_adds_no_other_login(cluste
         counts.append(len(account.logins))
 
     assert counts == [0, 1, 2]
+
+
+@pytest.mark.parametrize("calls", [1, 20])
+@with_cluster
+async def test_calls_during_every_login_cause_only_one_more_rejection(cluster, calls):
+    logins = []
+
+    async def account(hold):
+        logins.append(hold.token)
+        await asyncio.sleep(1)
+        for _ in range(calls):
+            await drm.resume("r")
+        await asyncio.sleep(1)
+        raise Permanent("revoked")
+
+    _, drm = await cluster.start_pair(lambda drm: drm.handler(account))
+    await drm.add(Resource("r", kind="account"))
+    await asyncio.sleep(30)
+
+    assert (len(logins), drm.resource("r")["state"]) == (2, "failed")
+
+
+@with_cluster
+async def test_resume_reaches_the_login_of_a_next_holder(cluster):
+    drm = await (account := Account()).open(cluster)
+    account.valid = "new"
+    await drm.add(Websocket("r", url=f"{account.url}v2", on_connect="login", overlap=True))
+    await asyncio.sleep(0.5)
+
+    account.saved = "new"
+    await drm.resume("r")
+    await asyncio.sleep(10)
+
+    assert account.logins == ["old", "new"]
