@@ -88,7 +88,7 @@ def _forget(arguments: argparse.Namespace) -> Exit:
 
 def _change_voters(arguments: argparse.Namespace) -> Exit:
     if arguments.change == "replace":
-        print(f"removing the old voter {arguments.name} and waiting for the node to rejoin", file=sys.stderr)
+        print(f"removing the old voter {arguments.name} if it is gone, and waiting for the node", file=sys.stderr)
     voters_of = client_of(arguments).voters
     changes = {"add": voters_of.add, "remove": voters_of.remove, "replace": voters_of.replace}
     changes[arguments.change](arguments.name, timeout=arguments.timeout)

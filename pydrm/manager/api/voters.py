@@ -12,14 +12,19 @@ from functools import partial
 
 from pydrm.agent.reports.rejection import error_of
 from pydrm.core.state.records.nodes import Role
-from pydrm.core.state.responses import CommandResponse, Reason, Rejected
+from pydrm.core.state.records.settings import Settings
+from pydrm.core.state.responses import CommandResponse, Done, Reason, Rejected
 from pydrm.errors import ClusterRefused, Unavailable
 from pydrm.manager.dispatch import Timeout, forward_to_node, on_node_loop, seconds_of
 from pydrm.manager.lifecycle.node import RunningNode
+from pydrm.manager.proposer import Proposer
 from pydrm.system.clock import Clock
 
 _RETRY_S = 0.2
 _POLL_S = 0.02
+_RESPONSE_TIMEOUT_S = 2.0
+# An activity query without a body, which gets an empty response and has no effect; see `agent.relay.activity`.
+_PING = b"\xc1"
 
 
 class Voters:
@@ -32,8 +37,9 @@ class Voters:
 
     _part = "voters"
 
-    def __init__(self, running: Callable[[], RunningNode], clock: Clock) -> None:
+    def __init__(self, running: Callable[[], RunningNode], proposer: Proposer, clock: Clock) -> None:
         self._running = running
+        self._proposer = proposer
         self._clock = clock
 
     @forward_to_node
@@ -58,7 +64,7 @@ class Voters:
         self._reject_identical()
         self._reject_self(name)
         await self._change(
-            lambda node, left_s: node.engine.add_voter(name, timeout=left_s),
+            lambda left_s: self._running().engine.add_voter(name, timeout=left_s),
             seconds_of(timeout),
             done=lambda voters: name in voters,
         )
@@ -78,20 +84,23 @@ class Voters:
         self._reject_identical()
         await self._change(partial(self._remove, name), seconds_of(timeout), done=lambda voters: name not in voters)
 
-    async def _remove(self, name: str, node: RunningNode, timeout: float) -> CommandResponse:
+    async def _remove(self, name: str, timeout: float, *, revision: int | None = None) -> CommandResponse:
         deadline = self._clock.now() + timeout
-        # Without quorum the guard cannot be checked, and a proposal would be committed by whichever voter returns.
-        while not (node.quorum.exists and node.has_joined):
-            if self._clock.now() >= deadline:
-                raise Unavailable(f"no quorum, so the removal of {name} was not proposed ({node.waits_for})")
-            await self._clock.sleep(_POLL_S)
-            node = self._running()
+        node = await self._until_quorum(name, deadline)
         if problem := node.quorum.problem_of_removing(name):
             raise ClusterRefused(
                 f"{name} keeps its vote, because {problem}. Start or remove the unavailable voters first",
                 reason="conflict",
             )
-        return await node.engine.remove_voter(name, timeout=max(deadline - self._clock.now(), 0.0))
+        return await node.engine.remove_voter(name, timeout=max(deadline - self._clock.now(), 0.0), revision=revision)
+
+    async def _until_quorum(self, name: str, deadline: float) -> RunningNode:
+        # Without quorum the guard cannot be checked, and a proposal would be committed by whichever voter returns.
+        while not ((node := self._running()).quorum.exists and node.has_joined):
+            if self._clock.now() >= deadline:
+                raise Unavailable(f"no quorum, so the removal of {name} was not proposed ({node.waits_for})")
+            await self._clock.sleep(_POLL_S)
+        return node
 
     @on_node_loop
     async def replace(self, name: str, *, timeout: Timeout = 60) -> None:
@@ -99,7 +108,8 @@ class Voters:
         Restore a voter that lost its data directory, under the same name.
 
         This removes the voter, waits until the node has restarted and connected to this one, and adds it again. It is
-        idempotent, even if a previous call was interrupted between these steps.
+        idempotent, even if a previous call was interrupted between these steps: a voter that is running with the data
+        directory that the cluster knows is left as it is.
 
         Raises:
             ClusterRefused: As for `remove`; or the node is this node or has the role "worker" (reason "conflict"), or
@@ -108,9 +118,10 @@ class Voters:
         """
         # `add` would also reject this node, but only after it has lost its vote.
         self._reject_self(name)
+        self._reject_identical()
         deadline = self._clock.now() + seconds_of(timeout)
         try:
-            await self.remove(name, timeout=timeout)
+            await self._change(partial(self._remove_if_lost, name), seconds_of(timeout), done=lambda voters: True)
         except ClusterRefused as rejected:
             if rejected.reason != "not-found":
                 raise
@@ -126,6 +137,42 @@ class Voters:
                     raise Unavailable(
                         f"{name} was removed from the voters but not added again yet: {rejected}"
                     ) from rejected
+            await self._clock.sleep(_RETRY_S)
+
+    async def _remove_if_lost(self, name: str, timeout: float) -> CommandResponse:
+        """
+        Remove the voter *name* unless it responds. Nodes don't connect to a voter that has lost its data.
+
+        The result only counts if the voters haven't changed meanwhile, because another call may be replacing it too.
+        """
+        deadline = self._clock.now() + timeout
+        node = await self._until_quorum(name, deadline)
+        before = _settings(node)
+        if before.voter(name) is None or not await self._responds(name, deadline):
+            return await self._remove(name, deadline - self._clock.now(), revision=before.voters_revision)
+        await self._proposer.catch_up(deadline - self._clock.now())
+        if _settings(node).voters_revision != before.voters_revision:
+            return Rejected(Reason.STALE, "the voters have changed meanwhile")
+        return Done()
+
+    async def _responds(self, name: str, deadline: float) -> bool:
+        """
+        Return whether the node *name* responds, directly or through a peer. Raises Unavailable if that stays unknown.
+
+        This node's connections don't tell: one outlasts a power cut by seconds, and a starting node lacks some.
+        """
+        while True:
+            engine = self._running().engine
+            try:
+                await engine.request(name, _PING, timeout=min(deadline - self._clock.now(), _RESPONSE_TIMEOUT_S))
+                return True
+            except Unavailable as error:
+                if error.stopped:
+                    raise
+                if error.unsent and name not in engine.status().linked:
+                    return False
+                if self._clock.now() + _RETRY_S >= deadline:
+                    raise Unavailable(f"{name} was not replaced, because it may still be running: {error}") from None
             await self._clock.sleep(_RETRY_S)
 
     def _reject_identical(self) -> None:
@@ -158,7 +205,7 @@ class Voters:
 
     async def _change(
         self,
-        change: Callable[[RunningNode, float], Awaitable[CommandResponse]],
+        change: Callable[[float], Awaitable[CommandResponse]],
         timeout: float,
         *,
         done: Callable[[list[str]], bool],
@@ -172,10 +219,16 @@ class Voters:
         """
         deadline = self._clock.now() + timeout
         while True:
-            response = await change(self._running(), max(deadline - self._clock.now(), 0.0))
+            response = await change(max(deadline - self._clock.now(), 0.0))
             if not isinstance(response, Rejected):
                 while not done(self.names()) and self._clock.now() < deadline:
                     await self._clock.sleep(_POLL_S)
                 return
             if response.reason is not Reason.STALE or self._clock.now() > deadline:
                 raise error_of(response)
+
+
+def _settings(node: RunningNode) -> Settings:
+    settings = node.engine.state.settings
+    assert settings is not None, "the node has joined"
+    return settings

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
+from typing import Any
 
 import pytest
 
@@ -115,16 +116,16 @@ def test_nothing_changes_without_quorum(cluster: SimulatedCluster):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("change", ["remove", "replace"])
 @pytest.mark.parametrize(("dead_s", "why"), [(0.1, "unreachable"), (5.0, "down")])
-def test_a_vote_that_the_quorum_needs_is_kept(cluster: SimulatedCluster, change: str, dead_s: float, why: str):
+def test_a_vote_that_the_quorum_needs_is_kept(cluster: SimulatedCluster, dead_s: float, why: str):
     """c is dead, and the operator types b. The lease of c may still be valid."""
     victim = next(name for name in "cb" if name != leader(cluster))
     other = "b" if victim == "c" else "c"
     cluster.kill(victim)
     cluster.run(dead_s)
 
-    response = ask(cluster, "a", lambda drm: getattr(drm.voters, change)(other))
+    assert ask(cluster, "a", lambda drm: drm.voters.replace(other)) == "done"
+    response = ask(cluster, "a", lambda drm: drm.voters.remove(other))
 
     assert response.startswith(f"conflict: {other} keeps its vote, because quorum would be lost")
     assert f"{victim} is {why}" in response
@@ -244,3 +245,97 @@ def test_a_voter_is_changed_within_two_seconds_on_every_node(cluster: SimulatedC
     assert len(lasted) == 12
     assert max(lasted) < 2.0
     assert cluster.verify() == []
+
+
+def revision(cluster: SimulatedCluster) -> int:
+    return cluster.nodes[leader(cluster)].state.settings.voters_revision
+
+
+def followers(cluster: SimulatedCluster) -> list[str]:
+    return sorted({*"abc"} - {leader(cluster)})
+
+
+def test_repeated_replacement_changes_nothing(cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture):
+    before = revision(cluster)
+    cluster.wipe("c")
+    cluster.start("c")
+
+    for via in ("a", "b", "w1"):
+        assert ask(cluster, via, lambda drm: drm.voters.replace("c")) == "done"
+        assert revision(cluster) == before + 2
+    assert "send.unreadable" not in [getattr(record, "event_name", "") for record in caplog.records]
+    assert cluster.verify() == []
+
+
+@pytest.mark.slow
+def test_a_voter_that_only_this_node_cannot_reach_is_not_replaced(cluster: SimulatedCluster):
+    before, (via, name) = revision(cluster), followers(cluster)
+    cluster.partition([leader(cluster), via, "w1"], [leader(cluster), name, "w1"])
+    cluster.run(5.0)
+
+    assert ask(cluster, via, lambda drm: drm.voters.replace(name, timeout=5)) == "done"
+    assert revision(cluster) == before
+
+
+@pytest.mark.slow
+def test_a_voter_with_a_blocked_app_is_not_replaced(cluster: SimulatedCluster):
+    before = revision(cluster)
+    cluster.block_app("c", 5.0)
+
+    response = ask(cluster, "a", lambda drm: drm.voters.replace("c", timeout=3))
+
+    assert response.startswith("Unavailable: c was not replaced, because it may still be running")
+    assert revision(cluster) == before
+
+
+@pytest.mark.slow
+def test_a_voter_is_replaced_while_its_dead_connection_is_still_open(cluster: SimulatedCluster):
+    before, (via, name) = revision(cluster), followers(cluster)
+    cluster.power_cut(name)
+    cluster.change_voters("replace", name, via=via)
+    cluster.run(5.0)
+    cluster.wipe(name)
+    cluster.start(name)
+    cluster.run(5.0)
+
+    assert revision(cluster) == before + 2
+    assert cluster.verify() == []
+
+
+@pytest.mark.slow
+def test_a_replacement_that_waited_at_a_starting_node_keeps_the_new_voter():
+    with SimulatedCluster(5, nodes=5) as cluster:
+        cluster.run(3.0)
+        before = revision(cluster)
+        cluster.wipe("e")
+        cluster.kill("d")
+        cluster.partition([*"abce"])
+        for name in "de":
+            cluster.start(name)
+        cluster.run(1.0)
+        cluster.change_voters("replace", "e", via="d")
+        assert ask(cluster, "a", lambda drm: drm.voters.replace("e")) == "done"
+
+        cluster.heal()
+        cluster.run(10.0)
+
+        assert revision(cluster) == before + 2
+
+
+@pytest.mark.slow
+def test_a_replacement_that_is_overtaken_keeps_the_new_voter(cluster: SimulatedCluster):
+    """Node a has found that c is gone, and b replaces c before a acts on that."""
+    before, node = revision(cluster), cluster.nodes["a"]
+    remove_voter = node._node.engine.remove_voter
+
+    async def remove_late(name: str, **options: Any) -> object:
+        cluster.change_voters("replace", "c", via="b")
+        await node.host.clock.sleep(8.0)
+        return await remove_voter(name, **options)
+
+    node._node.engine.remove_voter = remove_late
+    cluster.wipe("c")
+    cluster.start("c")
+
+    assert ask(cluster, "a", lambda drm: drm.voters.replace("c")) == "done"
+    assert revision(cluster) == before + 2
