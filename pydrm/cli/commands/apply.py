@@ -3,7 +3,8 @@
 
 The source `APPLIED` owns the resources that `pydrm apply` added. Its `budgets` field records the limits that were set
 with them. A later `apply` therefore knows what it may prune: it keeps resources that the app or another source has
-added since, and budgets whose limits have changed since.
+added since, and budgets whose limits have changed since. While a budget is being set, its entry is None, so that the
+next `apply` completes an interrupted one even if the limits already match.
 
 The source's `listed` field records the ids from all applied files. A resource with such an id is also pruned if a node
 added it from its own configuration, even after an earlier `apply` removed it. If the field is full, the source takes
@@ -133,7 +134,7 @@ class Differences:
             DrmError: As for the methods of `Client`.
         """
         differing = client.compare(applicable.resources)
-        rows = client.budgets.list()
+        rows, set_before = client.budgets.list(), _budgets_set_before(client)
         listed = {resource.id for resource in applicable.resources}
         others = [row for row in client.resources() if row["id"] not in listed | {APPLIED}] if prune else []
         earlier = listed_in(client.get(APPLIED))
@@ -149,8 +150,8 @@ class Differences:
             new=[id for id, fields in differing.items() if fields is None],
             changed={id: fields for id, fields in differing.items() if fields is not None},
             gone=gone,
-            budgets=_missing_budgets(applicable.budgets, rows),
-            gone_budgets=_gone_budgets(applicable.budgets, rows, _budgets_set_before(client)) if prune else [],
+            budgets=_missing_budgets(applicable.budgets, rows, set_before),
+            gone_budgets=_gone_budgets(applicable.budgets, rows, set_before) if prune else [],
             others=sum(row["source"] is None and row["id"] not in removable for row in others),
         )
 
@@ -178,12 +179,14 @@ class Differences:
             _update_source(client, listed=self.listed)
         if self.budgets or self.gone_budgets:
             set_before = _budgets_set_before(client)
+            if self.budgets:
+                _update_source(client, budgets=set_before | dict.fromkeys(self.budgets))
             set_now = {
                 group: limits for name, limits in self.budgets.items() for group in client.budgets.set(name, **limits)
             }
             for group in self.gone_budgets:
                 client.budgets.remove(group)
-            kept = {group: limits for group, limits in set_before.items() if group not in self.gone_budgets}
+            kept = {group: limits for group, limits in set_before.items() if limits and group not in self.gone_budgets}
             _update_source(client, budgets=kept | set_now)
 
     def as_json(self) -> dict[str, Any]:
@@ -209,27 +212,32 @@ def _update_source(client: Client, **fields: Any) -> None:
     client.add(Resource(APPLIED, kind=APPLIED_KIND, **{**(source.fields if source is not None else {}), **fields}))
 
 
-def _budgets_set_before(client: Client) -> dict[str, Limits]:
+def _budgets_set_before(client: Client) -> dict[str, Limits | None]:
     source = client.get(APPLIED)
     budgets: Any = source.get("budgets") if source is not None else None
     return budgets if isinstance(budgets, dict) else {}
 
 
-def _missing_budgets(budgets: Sequence[SetBudget], rows: Sequence[Mapping[str, Any]]) -> dict[str, Limits]:
-    """Return the limits of each budget that is missing from the cluster or differs there."""
+def _missing_budgets(
+    budgets: Sequence[SetBudget], rows: Sequence[Mapping[str, Any]], set_before: Mapping[str, Limits | None]
+) -> dict[str, Limits]:
+    """Return the limits of each budget that is missing from the cluster, differs there, or was being set."""
     current = {row["group"]: row for row in rows}
     missing: dict[str, Limits] = {}
     for budget in budgets:
         limits = limits_of(budget)
         row = current.get(budget.group) or current.get(host_in(budget.group)) or {}
-        if any(row.get(limit) != limits.get(limit) for limit in LIMITS):
+        was_interrupted = set_before.get(budget.group, {}) is None
+        if was_interrupted or any(row.get(limit) != limits.get(limit) for limit in LIMITS):
             missing[budget.group] = limits
     return missing
 
 
 def _gone_budgets(
-    budgets: Sequence[SetBudget], rows: Sequence[Mapping[str, Any]], set_before: Mapping[str, Limits]
+    budgets: Sequence[SetBudget], rows: Sequence[Mapping[str, Any]], set_before: Mapping[str, Limits | None]
 ) -> list[str]:
     listed = {name for budget in budgets for name in (budget.group, host_in(budget.group))}
     current = {row["group"]: {limit: row[limit] for limit in LIMITS if row.get(limit) is not None} for row in rows}
-    return [group for group, limits in set_before.items() if group not in listed and current.get(group) == limits]
+    return [
+        group for group, limits in set_before.items() if limits and group not in listed and current.get(group) == limits
+    ]

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import json
 import sys
+from itertools import count
 from pathlib import Path
+from typing import Any
 
 import pytest
 
-from pydrm import Client
+from pydrm import Client, Unavailable
 from pydrm.cli.exits import Exit
 from pydrm.cli.main import main
+from pydrm.client.failover import Nodes
 from pydrm.core.state.records.resource import Resource
 from tests.admin.fake_manager import FakeManager
 from tests.cli.served import served
@@ -159,3 +162,39 @@ def test_a_configuration_is_not_applied_to_another_cluster(config: str, capsys: 
 
     assert "is for cluster 'staging', but the node belongs to 'orders'" in capsys.readouterr().err
     assert manager.timeouts == []
+
+
+@pytest.mark.slow
+def test_apply_that_is_interrupted_after_any_request_is_completed_by_the_next(
+    config: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    post, left = Nodes.post, -1
+
+    def post_until_interrupted(*arguments: Any, **options: Any) -> object:
+        nonlocal left
+        response = post(*arguments, **options)
+        if (left := left - 1) == 0:
+            raise Unavailable("interrupted")
+        return response
+
+    def result_of(manager: FakeManager) -> object:
+        source = manager.kept.pop("pydrm.apply")
+        return manager.kept, manager.budgets.limits, sorted(source["listed"]), source["budgets"]["api.example.com"]
+
+    monkeypatch.setattr(Nodes, "post", post_until_interrupted)
+    results = []
+    for requests in count(1):
+        manager = FakeManager()
+        with served(manager) as url:
+            apply = ["apply", config, "--prune", "--admin", url]
+            Path(config).write_text(CONFIG.replace("r2", "r3").replace("api.example", "old.example"))
+            assert main(apply) == Exit.OK
+            Path(config).write_text(CONFIG)
+            left = requests
+            if main(apply) == Exit.OK:
+                break
+            assert main(apply) == Exit.OK
+        results.append(result_of(manager))
+
+    assert len(results) > 5
+    assert results == [result_of(manager)] * len(results)
