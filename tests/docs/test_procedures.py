@@ -1,9 +1,10 @@
-"""Runs the manual's commands for backups, a restore and a CA rotation against real nodes."""
+"""Runs the manual's commands for backups, a restore, a diverged node and a CA rotation against real nodes."""
 
 from __future__ import annotations
 
 import asyncio
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -13,12 +14,16 @@ from typing import Any
 
 import pytest
 
-from pydrm import Hold, Resource, ResourceManager
+from pydrm import DrmError, Hold, Resource, ResourceManager
+from pydrm.admin import AdminServer
 from pydrm.cli.authority import read_certificates
+from pydrm.core.commands.budgets import SetBudget
+from pydrm.core.commands.request import Request
+from pydrm.core.machine import apply
 from pydrm.testing.ports import Ports
 from tests.docs.pages import FENCE, ROOT
 from tests.engine.loops import on_a_loop
-from tests.waiting import until
+from tests.waiting import PATIENCE_S, until
 
 
 @pytest.fixture(autouse=True)
@@ -28,9 +33,12 @@ def terminal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTHONPATH", str(ROOT))
 
 
+def section(page: str, heading: str) -> str:
+    return (ROOT / "docs" / page).read_text().split(f"# {heading}\n")[1].split("\n##")[0]
+
+
 def steps(page: str, heading: str) -> list[str]:
-    section = (ROOT / "docs" / page).read_text().split(f"# {heading}\n")[1].split("\n##")[0]
-    return [code for _, code in FENCE.findall(section)]
+    return [code for _, code in FENCE.findall(section(page, heading))]
 
 
 async def shell(script: str) -> str:
@@ -78,6 +86,37 @@ async def test_second_nightly_backup_is_restored_with_higher_tokens():
     ids, tokens = await run_and_add("wednesday", "clock")
     assert ids == {"monday", "tuesday", "wednesday"}
     assert min(tokens) > max(meanwhile)
+
+
+@on_a_loop
+@pytest.mark.plants_bug
+async def test_diverged_voter_is_replaced(monkeypatch: pytest.MonkeyPatch):
+    """tests/simulation/test_diverged_node.py has the cases without a majority."""
+    monkeypatch.setattr("pydrm.engine.membership.divergence.DIGEST_INTERVAL", 8)
+    [command] = re.findall("`(pydrm .*?)`", section("voters.md", "A node cannot trust its state"))
+    with Ports() as ports:
+        peers = {name: f"127.0.0.1:{ports.reserve()}" for name in "abc"}
+        nodes = {name: node(name, [], bind=peers[name], peers=peers, lease_ttl=10, drain_timeout=1) for name in peers}
+        try:
+            await asyncio.gather(*(drm.start() for drm in nodes.values()))
+            await nodes["a"].add(Resource("r", kind="feed"), timeout=PATIENCE_S)
+            await nodes["c"]._running().engine.read(lambda state: apply(state, Request(SetBudget("wrong", 1.0))))
+            with pytest.raises(DrmError, match=r"node c cannot trust its state.*pydrm docs voters"):
+                await nodes["c"].wait_closed()
+
+            shutil.rmtree("var/c")
+            nodes["c"] = node("c", [], bind=peers["c"], peers=peers, lease_ttl=10, drain_timeout=1)
+            starting = asyncio.create_task(nodes["c"].start())
+            async with AdminServer(nodes["a"], "127.0.0.1:0") as server:
+                monkeypatch.setenv("PYDRM_ADMIN", server.url)
+                output = await shell(f"{command.replace('NAME', 'c')} --timeout {PATIENCE_S} 2>&1")
+            await starting
+
+            assert output.endswith("voters: a, b, c\n")
+            await until(lambda: all(map(is_well, nodes.values())) and nodes["c"].resource("r")["state"] == "open")
+            assert nodes["c"].budgets.list() == []
+        finally:
+            await asyncio.gather(*(drm.stop() for drm in nodes.values()))
 
 
 @on_a_loop
