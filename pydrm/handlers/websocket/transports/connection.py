@@ -10,7 +10,6 @@ burst on the next one, and so on. So both transports read ahead beyond the `queu
 
 from __future__ import annotations
 
-import asyncio
 import ssl
 from collections import deque
 from collections.abc import Awaitable, Callable
@@ -134,6 +133,15 @@ AHEAD_BYTES_MAX = 1024 * 1024
 # The approximate memory overhead of a frame in Python.
 FRAME_BYTES = 200
 
+# The read that fills the queue is still parsed up to this size, to answer its pings and count its messages.
+_PARSED_BYTES_MAX = 8 * AHEAD_BYTES_MAX
+
+
+class Pausable(Protocol):
+    def pause_reading(self) -> None: ...
+
+    def resume_reading(self) -> None: ...
+
 
 class ReceiveBuffer:
     """
@@ -145,7 +153,7 @@ class ReceiveBuffer:
 
     __slots__ = ("_begun", "_bytes", "_paused", "_size", "_transport", "messages", "pauses")
 
-    def __init__(self, transport: asyncio.Transport, size: int) -> None:
+    def __init__(self, transport: Pausable, size: int) -> None:
         self.messages: deque[Frame] = deque()
         self.pauses = ReadPauses()
         self._transport = transport
@@ -153,6 +161,10 @@ class ReceiveBuffer:
         self._bytes = 0
         self._paused = False
         self._begun: tuple[Opcode, bytearray] | None = None
+
+    @property
+    def is_overfull(self) -> bool:
+        return self._bytes > _PARSED_BYTES_MAX
 
     def put(self, frame: Frame) -> None:
         """Add a frame of data. `websockets` has checked the order of the fragments and their total size."""
@@ -186,5 +198,4 @@ class ReceiveBuffer:
     def _resume(self) -> None:
         self._paused = False
         self.pauses.record_resume()
-        if not self._transport.is_closing():
-            self._transport.resume_reading()
+        self._transport.resume_reading()
