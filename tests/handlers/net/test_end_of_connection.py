@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from pydrm.handlers.net.read_pauses import read_to_the_end
-from tests.handlers.net.closing_server import READERS, Case, delivered
+from tests.handlers.net.closing_server import READERS, Case, delivered, trust_proxy
 from tests.handlers.net.deaf_server import RunScenario
 from tests.handlers.self_signed import SelfSigned
 
@@ -21,15 +21,29 @@ KNOWN = [
 SEEDED = [
     pytest.param(Case.of(reader, seed), id=f"{reader}-{seed}", marks=pytest.mark.slow)
     for reader in READERS
-    for seed in range(12)
+    for seed in range(30)
+]
+# The end of each burst arrives while reading is paused.
+PROXIED = [
+    pytest.param(
+        Case(reader, count, 1000, proxy="https", notifies=notifies, write_bytes=9001),
+        id=f"https-proxy-{reader}-{count}-{notifies}",
+        marks=() if (count, notifies) == (1100, True) else pytest.mark.slow,
+    )
+    for reader, counts in {"websockets": (950, 1100, 1400), "stream": (600, 750, 1150)}.items()
+    for count in counts
+    for notifies in (True, False)
 ]
 
 
-@pytest.mark.parametrize("case", KNOWN + SEEDED)
-def test_everything_before_the_close_is_delivered(case: Case, run_scenario: RunScenario, tmp_path: Path) -> None:
+@pytest.mark.parametrize("case", KNOWN + PROXIED + SEEDED)
+def test_everything_before_the_close_is_delivered(
+    case: Case, run_scenario: RunScenario, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     if case.reader in ("picows", "redis"):
         pytest.importorskip(case.reader)
     signed = SelfSigned(tmp_path / "server")
+    trust_proxy(signed.certificate, monkeypatch)
 
     async def scenario() -> None:
         messages = await delivered(case, signed.context(), signed.certificate)
