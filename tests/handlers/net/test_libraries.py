@@ -37,8 +37,8 @@ def test_credentials_are_decoded_exactly_once(written: str, meant: tuple[str, st
     [
         ("http.client", "aiohttp", "ClientRequest", "send"),
         ("http.client", "aiohttp", "BaseConnector", "_create_connection"),
-        ("http.client", "aiohttp.client_proto", "ResponseHandler", "pause_reading"),
-        ("http.client", "aiohttp.client_proto", "ResponseHandler", "resume_reading"),
+        ("http.protocol", "aiohttp.client_proto", "ResponseHandler", "pause_reading"),
+        ("http.protocol", "aiohttp.client_proto", "ResponseHandler", "resume_reading"),
         ("redis.connection", "redis.asyncio.connection", "Connection", "_connect"),
     ],
 )
