@@ -6,6 +6,7 @@ from typing import Any
 
 import msgspec
 
+from pydrm.system.garbage import without_collections
 from pydrm.text.parsing import as_utf8
 
 # The decoder holds the GIL until it returns, which takes about a millisecond for this many bytes.
@@ -31,13 +32,15 @@ def decode_json(data: bytes) -> Any:
 
 def _decoded(data: bytes | msgspec.Raw, level: int) -> Any:
     view = memoryview(data)
-    if view.nbytes > UNCHUNKED_BYTES_MAX and level < _SPLIT_LEVELS_MAX:
+    if view.nbytes <= UNCHUNKED_BYTES_MAX:
+        return msgspec.json.decode(data)
+    if level < _SPLIT_LEVELS_MAX:
         match bytes(view[:64]).lstrip()[:1]:
             case b"{":
                 return {name: _inside(value, level + 1) for name, value in _object.decode(data).items()}
             case b"[":
                 return [_inside(value, level + 1) for value in _array.decode(data)]
-    return msgspec.json.decode(data)
+    return without_collections(msgspec.json.decode, data)
 
 
 def _inside(part: msgspec.Raw, level: int) -> Any:

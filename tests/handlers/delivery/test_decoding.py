@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import gc
 import json
 import tracemalloc
 
 import pytest
 
 from pydrm.handlers.delivery.decoding import decoded, json_message
+from pydrm.sources.formats.chunked_json import decode_json
 
 
 @pytest.mark.parametrize(
@@ -37,8 +39,9 @@ def test_valid_characters_are_preserved() -> None:
     assert json_message(json.dumps(value)) == value
 
 
-def test_invalid_json_takes_no_memory_for_each_escape() -> None:
-    body = b'"' + rb"\u4e2d\n" * 50_000
+@pytest.mark.parametrize("escapes", [rb"\u4e2d\n", rb"\\", rb"\ud83d", rb"\ud83d\ude00"])
+def test_invalid_json_takes_no_memory_for_each_escape(escapes: bytes) -> None:
+    body = b'"' + escapes * 50_000
     tracemalloc.start()
     try:
         with pytest.raises(ValueError, match="truncated"):
@@ -48,3 +51,22 @@ def test_invalid_json_takes_no_memory_for_each_escape() -> None:
         tracemalloc.stop()
 
     assert peak < 5 * len(body)
+
+
+@pytest.mark.parametrize(
+    ("decode", "last"),
+    [
+        (json_message, b"1"),
+        (json_message, rb'"\ud83d"'),
+        (lambda body: decoded(body, "json"), b"1"),
+        (lambda body: decoded(body, "json", "text/json; charset=latin-1"), b'"\xe9"'),
+        (decode_json, b"1"),
+    ],
+)
+def test_large_json_is_decoded_without_collections(decode, last: bytes) -> None:
+    body = b"[" * 10 + b"[]," * 100_000 + last + b"]" * 10
+    before = gc.get_stats()[0]["collections"]
+
+    decode(body)
+
+    assert gc.get_stats()[0]["collections"] - before < 10
