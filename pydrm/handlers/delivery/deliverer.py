@@ -95,6 +95,7 @@ class Deliverer(ABC, Generic[T, M]):
             self.finished += 1
             self.is_delivering = False
             self._advance(data, None)
+            await self._share_loop()
             return
         path = self._position_path
         position = None
@@ -160,6 +161,7 @@ class Deliverer(ABC, Generic[T, M]):
             if first is None:
                 self._finish(batch.remove(1))
                 self._hold._calls.notify()
+                await self._share_loop()
                 continue
             if self._position_path is not None:
                 self._received_position = self._position_path.of(first.data)
@@ -180,6 +182,16 @@ class Deliverer(ABC, Generic[T, M]):
             self._finish(batch.remove_called())
             # The last message came after any undecodable one, so the resource is not failing.
             self._hold._attempts.worked(CALLBACK_SCOPES)
+
+    async def _share_loop(self) -> None:
+        """
+        Wait for a turn after skipping a message, because one read can hold thousands that reach no callback.
+
+        Account for that message first, so that a cancellation doesn't count it as dropped.
+        """
+        turns, now = self._counts.turns, self._counts.now()
+        if now >= turns.ends_at:
+            await turns.wait(self._hold._calls, self._hold.resource.id, now, now)
 
     def _finish(self, done: list[tuple[T, M | None]]) -> None:
         """Account for the part of a batch that is *done*, and note the checkpoint after it."""
@@ -235,7 +247,10 @@ class Deliverer(ABC, Generic[T, M]):
         return request
 
     def _warn(self, text: str, error: object) -> None:
-        """Log a warning once per connection, then at DEBUG level, because the problem often affects every message."""
-        level = logging.DEBUG if self._warned else logging.WARNING
-        self.LOGGER.log(level, text, error, extra=event(self.UNUSABLE, log_fields(self._hold)))
-        self._warned = True
+        """Warn at most once per connection, then log at DEBUG level: the problem often affects every message."""
+        level = logging.DEBUG
+        if not self._warned and self._counts.failure_log.take_warning(self._hold):
+            level = logging.WARNING
+            self._warned = True
+        if self.LOGGER.isEnabledFor(level):
+            self.LOGGER.log(level, text, error, extra=event(self.UNUSABLE, log_fields(self._hold)))
