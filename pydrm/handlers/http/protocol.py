@@ -72,6 +72,9 @@ class HttpProtocol(ResponseHandler):
         super().data_received(data)
         if self._is_answered and getattr(self._payload, "total_bytes", 0) != content_bytes:
             self._metadata_bytes = self._metadata_lines = 0
+            # aiohttp 3.12 lists the ends of chunks, and removes them in quadratic time. Only `readchunk` needs them.
+            if type(chunk_ends := getattr(self._payload, "_http_chunk_splits", None)) is list:
+                chunk_ends.clear()
         elif data:
             self._count_metadata(data)
         # aiohttp's C parser doesn't report a malformed chunk to the reader of the body, which would keep waiting.

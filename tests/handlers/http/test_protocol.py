@@ -118,6 +118,7 @@ def test_endless_headers_close_a_pooled_connection(run_scenario):
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 def test_each_response_may_have_the_largest_head_that_aiohttp_accepts(run_scenario):
     async def scenario():
         headers = b"a: %b\r\n" % (b"b" * (HEADER_BYTES_MAX - 10)) * 125
@@ -136,6 +137,21 @@ def test_lines_of_a_body_are_not_metadata(run_scenario):
         async with Exchange(OK + b"Content-Length: %d\r\n\r\n%b" % (len(body), body)) as exchange:
             assert [(await exchange.get()).body for _ in range(2)] == [body, body]
             assert len(exchange.writers) == 1
+
+    run_scenario(scenario)
+
+
+def test_ends_of_tiny_chunks_do_not_pile_up_in_a_list(run_scenario):
+    """aiohttp 3.12 would take seconds to pop them from its front. Later versions have a deque."""
+
+    async def scenario():
+        async with Exchange(OK + CHUNKED + b"1\r\nx\r\n" * 1000 + b"0\r\n\r\n") as exchange:
+            response = await exchange.stream()
+            await response._content.wait_eof()
+            ends = response._content._http_chunk_splits
+
+            assert not (ends and isinstance(ends, list))
+            assert await response.read() == b"x" * 1000
 
     run_scenario(scenario)
 
