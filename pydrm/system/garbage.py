@@ -26,7 +26,8 @@ def without_collections(decode: Callable[[T], Any], data: T) -> Any:
     # Python switches threads after a call, but not after unpacking an iterator. With plain calls, a waiting thread
     # would run right after `decode`. If it disabled the collector for its own reasons, this function would undo that.
     check = map(call, [gc.isenabled])
-    steps = map(call, [gc.disable, partial(decode, data)])
+    functions: list[Callable[[], Any]] = [gc.disable, partial(decode, data)]
+    steps = map(call, functions)
     [is_enabled] = check
     if not is_enabled:
         return decode(data)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import json.scanner
 import re
 from collections.abc import Collection, Iterator
 from typing import Any
@@ -16,6 +17,10 @@ from typing import Any
 from pydrm.text.parsing import typo_hint
 
 _WHITE_SPACE = " \t\n"
+
+# An ordinary list has a few arrays in each object. A document with this many more is decoded more slowly.
+_ARRAYS_PER_OBJECT = 10
+_EXTRA_ARRAYS_MAX = 100_000
 
 # In valid JSON: the next brace or string, and the colon if the string is a key.
 _TOKEN = re.compile(r'[^"{}]*(?:([{}])|("[^"\\]*(?:\\.[^"\\]*)*")\s*(:?))')
@@ -115,7 +120,11 @@ class _Decoder:
     def __init__(self, text: str, names: Collection[str] | None = None) -> None:
         self._text = text
         self._names = names
-        self._decode = json.JSONDecoder(object_pairs_hook=self._object).raw_decode
+        decoder = json.JSONDecoder(object_pairs_hook=self._object)
+        if text.count("[") > _EXTRA_ARRAYS_MAX + _ARRAYS_PER_OBJECT * text.count("{"):
+            # The C scanner only lets other threads run in the hook, and arrays have none.
+            decoder.scan_once = json.scanner.py_make_scanner(decoder)  # type: ignore[attr-defined]
+        self._decode = decoder.raw_decode
         self._start = self._objects = 0
 
     def value_at(self, start: int) -> tuple[Any, int]:
