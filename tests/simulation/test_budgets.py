@@ -178,8 +178,7 @@ def test_stopping_node_closes_a_resource_when_the_next_holder_can_connect(
     assert len(gaps.found) == 10 if not overlap else 0 < len(gaps.found) <= 10
     # Nobody holds it while the release is committed. Waiting for the rate alone would take 200 ms each.
     assert max(gaps.found) < 0.1
-    twice = cluster.verify()
-    assert all("is held by c under" in line for line in twice) if overlap else twice == []
+    assert cluster.verify() == []
 
 
 def test_resources_that_miss_drain_timeout_are_named(caplog: pytest.LogCaptureFixture) -> None:
