@@ -309,14 +309,14 @@ def test_a_replacement_that_waited_at_a_starting_node_keeps_the_new_voter():
         before = revision(cluster)
         cluster.wipe("e")
         cluster.kill("d")
-        cluster.partition([*"abce"])
         for name in "de":
             cluster.start(name)
+        cluster.stall_disk("d", 5.0)
         cluster.run(1.0)
         cluster.change_voters("replace", "e", via="d")
         assert ask(cluster, "a", lambda drm: drm.voters.replace("e")) == "done"
+        assert not cluster.nodes["d"]._node.has_joined
 
-        cluster.heal()
         cluster.run(10.0)
 
         assert revision(cluster) == before + 2
