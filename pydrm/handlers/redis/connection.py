@@ -13,9 +13,9 @@ from redis.exceptions import RedisError
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.handlers.net.abort import abort, expect_close
+from pydrm.handlers.net.connect import handing_over
 from pydrm.handlers.net.dial import dial
 from pydrm.handlers.net.libraries import require_attributes, require_methods
-from pydrm.handlers.net.read_buffer import share_read_buffer
 from pydrm.handlers.net.read_pauses import read_to_the_end
 from pydrm.handlers.net.tls import TlsContexts
 from pydrm.handlers.redis.server import RedisAddress
@@ -78,13 +78,10 @@ class GuardedConnection(Connection):
         loop = asyncio.get_running_loop()
         reader = asyncio.StreamReader(loop=loop)
         protocol = _Protocol(reader, sock)
-        if tls is not None:
-            share_read_buffer(sock)
-        # The transport closes the socket, also after a cancellation. Closing it here would leave its number registered
-        # with the loop, and the next socket that gets that number could not connect.
-        transport, _ = await loop.create_connection(
-            lambda: protocol, sock=sock, ssl=tls, server_hostname=target.host if tls else None
-        )
+        with handing_over(sock, tls):
+            transport, _ = await loop.create_connection(
+                lambda: protocol, sock=sock, ssl=tls, server_hostname=target.host if tls else None
+            )
         self._stream = protocol
         self._reader = reader
         self._writer = self.writer = asyncio.StreamWriter(transport, protocol, reader, loop)
