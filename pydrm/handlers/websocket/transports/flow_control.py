@@ -26,7 +26,7 @@ _FLOOD_FRAMES = 500
 PONGS_MAX = 100
 
 
-class FlowControl(asyncio.Protocol):
+class FlowControl(asyncio.BaseProtocol):
     """
     A subclass parses the data. Each transport event wakes all waiting tasks, which then recheck their condition.
 
@@ -94,13 +94,13 @@ class FlowControl(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes | memoryview) -> None:
         if self.unparsed is not None:
             self.unparsed = memoryview(bytes(self.unparsed) + data)
         elif len(data) <= SMALL_SLICE_BYTES:
             self._parse(data)
-        else:
-            self._parse_slices(memoryview(data))
+        elif (rest := self._parse_slices(memoryview(data))) is not None:
+            self.unparsed = memoryview(bytes(rest))  # the caller may reuse its buffer
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.is_lost = True
@@ -143,26 +143,27 @@ class FlowControl(asyncio.Protocol):
 
     # --- helpers -----------------------------------------------------------------------------------------------------
 
-    def _parse_slices(self, data: memoryview) -> None:
+    def _parse_slices(self, data: memoryview) -> memoryview | None:
+        """Return the rest of *data* if parsing has to wait."""
         self.other_frames = 0
         while data:
             if self._is_full and self._is_overfull():
-                self.unparsed = data
-                return
+                return data
             size = self._slice_bytes
             self._parse(data[:size])
             data = data[size:]
             if self.other_frames >= _FLOOD_FRAMES:
-                self.unparsed, self._slice_bytes = data, SMALL_SLICE_BYTES
+                self._slice_bytes = SMALL_SLICE_BYTES
                 self._next_turn = self._loop.call_soon(self._take_turn)
                 if not self.transport.is_closing():
                     self.transport.pause_reading()
-                return
+                return data
+        return None
 
     def _take_turn(self) -> None:
         data, self.unparsed, self._next_turn = self.unparsed, None, None
         if data:
-            self._parse_slices(data)
+            self.unparsed = self._parse_slices(data)
         if self.unparsed is None:
             self._caught_up()
 
