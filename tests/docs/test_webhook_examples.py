@@ -57,6 +57,7 @@ def test_each_customer_gets_its_own_events_with_its_own_key():
         async with Receiver() as other:
             receivers = {7: receiver, 77: other}
             keys = {customer: await page["subscribe"](customer, one.url) for customer, one in receivers.items()}
+            assert await page["subscribe"](7, receiver.url) == keys[7]
             for customer in receivers:
                 await drm.publish(f"{customer}.orders.created", {"for": customer})
             await delivered(drm)
