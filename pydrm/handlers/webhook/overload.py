@@ -58,7 +58,8 @@ class Overload:
     def succeeded(self, topic: str, now: float, *, previous_status: int | None) -> None:
         """Record that an event was accepted. *previous_status* rejected its previous attempt, if any."""
         self._accepted_topic = topic
-        self._count_unexplained(-_EXCUSED_PER_SUCCESS)
+        if self._unexplained:
+            self._count_unexplained(-_EXCUSED_PER_SUCCESS)
         if topic in self._bad_topics:
             self._bad_topics.remove(topic)
         if previous_status in _GATEWAY_ERRORS:
