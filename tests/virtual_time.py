@@ -24,10 +24,8 @@ from functools import partial
 from types import SimpleNamespace
 from unittest import mock
 
-from pydrm.agent.handles.bugs import _is_expected
 from pydrm.engine import SystemHost
 from pydrm.system import threads
-from tests import internal_errors
 from tests.waiting import PATIENCE_S
 
 EPOCH_S = 1_700_000_000.0
@@ -169,20 +167,7 @@ class _Turn:
         self._clock._wake(self)
 
 
-class _WatchedTask(asyncio.Task):
-    def cancel(self, msg=None):
-        # asyncio never reports the exception of a task that is cancelled afterwards, as all are when a node stops.
-        if self._log_traceback and not _is_expected(error := self.exception()) and internal_errors.is_accident(error):
-            internal_errors.note("a task had failed unnoticed", error)
-        return super().cancel(msg)
-
-
 class _Loop(asyncio.SelectorEventLoop):
-    def create_task(self, coro, **options):
-        if self.get_task_factory() is not None or self.is_closed():
-            return super().create_task(coro, **options)
-        return _WatchedTask(coro, loop=self, **options)
-
     def run_in_executor(self, executor, function, *arguments):
         """Call *function* at once. pydrm uses this for files, and switching threads costs more."""
         threads.attempt(future := Future(), partial(function, *arguments))()

@@ -149,6 +149,7 @@ def test_a_change_that_was_only_slow_is_a_timeout() -> None:
     served(failing(Unavailable("gave up")), talk)
 
 
+@pytest.mark.plants_bug
 def test_bug_returns_an_internal_error_and_the_next_request_works() -> None:
     """The failure is logged, and ends neither the server nor the node."""
     manager = FakeManager(failure=ZeroDivisionError("oh"))

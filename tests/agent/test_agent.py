@@ -182,6 +182,7 @@ def test_self_stopping_node_logs_and_drops_pending_proposals(
 
 
 @pytest.mark.parametrize("kind", [Report, Release])
+@pytest.mark.plants_bug
 def test_failed_proposal_does_not_block_others(kind: type) -> None:
     """Proposing stops only on an error that stops the node."""
 

@@ -8,8 +8,6 @@ from collections.abc import Iterator
 import pytest
 
 from pydrm import Resource, Temporary, Unavailable
-from pydrm.core.command_table import COMMANDS
-from pydrm.core.commands.nodes import Renew
 from pydrm.system.tasks import create_lazy_task
 from pydrm.testing.simulation import SimulatedCluster
 from pydrm.testing.simulation.scheduler import SimLoop
@@ -62,35 +60,6 @@ def test_bug_in_a_background_task_of_the_engine_fails_the_run(cluster: Simulated
 
     [violation] = cluster.verify()
     assert violation.startswith("a.engine: unhandled exception in Snapshotter._write: TypeError(")
-
-
-@pytest.mark.parametrize("place", ["engine", "decider", "journal", "mailbox"])
-def test_bug_that_pydrm_catches_fails_the_run(cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch, place: str):
-    def broken(*_: object) -> None:
-        raise KeyError("planted")
-
-    supervisor = cluster.nodes["a"]._replica._participant
-    if place == "engine":
-        supervisor.tick = broken
-    elif place == "decider":
-        monkeypatch.setitem(COMMANDS, Renew, COMMANDS[Renew]._replace(decider=broken))
-    elif place == "journal":
-        cluster.nodes["a"]._replica._storage.outbox._journal.write = broken
-    else:
-        supervisor._app.post(broken)
-    cluster.run(1.0)
-
-    assert any("a bug in" in one and "KeyError('planted')" in one for one in cluster.verify())
-
-
-def test_engine_of_another_simulation_does_not_fail_the_run(cluster: SimulatedCluster):
-    """The garbage collector does this to a cluster that wasn't closed."""
-    with SimulatedCluster(2) as other:
-        other.run(1.0)
-        cluster.nodes["a"].host.app.call_soon(other.nodes["a"]._node.engine._fail, GeneratorExit())
-        cluster.run(0.1)
-
-    assert cluster.verify() == []
 
 
 def test_unhandled_exception_of_a_thread_fails_the_run(cluster: SimulatedCluster):

@@ -23,18 +23,17 @@ from collections.abc import Callable
 from contextvars import Context
 from functools import partial
 from itertools import count
-from traceback import walk_tb
 from types import FrameType
 from typing import Any
 
 from pydrm.errors import HandlerError
+from pydrm.system.bugs import has_app_frames
 
 __all__ = ["Scheduler", "SimLoop"]
 
 # Each event advances time slightly, so that code that waits for the clock to move does not loop forever.
 _EVENT_S = 1e-6
 _UNWINDS_MAX = 50
-_NOT_APP_PACKAGES = sys.stdlib_module_names | {"pydrm", "pysyncobj"}
 
 
 class Scheduler:
@@ -307,11 +306,6 @@ class SimLoop(asyncio.AbstractEventLoop):
         error = context.get("exception")
         self._scheduler.errors.append(f"{self.name}: {message}: {error!r}")
 
-    def _record_bug(self, error: BaseException) -> None:
-        """See `pydrm.system.bugs`."""
-        where = [f"{frame.f_code.co_qualname}, line {line}" for frame, line in walk_tb(error.__traceback__)]
-        self.call_exception_handler({"message": " in ".join(["a bug", *where[-1:]]), "exception": error})
-
     def get_task_factory(self) -> None:
         return None
 
@@ -349,8 +343,7 @@ def _watched(future: asyncio.Future[Any]) -> None:
 
 def _is_from_app(error: BaseException) -> bool:
     """Return whether *error* is a handler's failure, or has passed through the code of an app or another version."""
-    packages = {_package(frame) for frame, _ in walk_tb(error.__traceback__)}
-    return isinstance(error, HandlerError) or not packages <= _NOT_APP_PACKAGES
+    return isinstance(error, HandlerError) or has_app_frames(error)
 
 
 def _package(frame: FrameType) -> str:

@@ -344,6 +344,7 @@ def test_large_checkpoints_are_split_to_fit_the_command_size_limit() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.plants_bug
 def test_failed_proposal_does_not_block_later_checkpoints(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

@@ -354,6 +354,7 @@ def test_a_time_in_the_future_is_refused_before_anything_is_proposed(ahead_s: fl
     run_scenario(scenario)
 
 
+@pytest.mark.plants_bug
 def test_rejected_watermark_releases_no_waiter_and_does_not_block_later_ones() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()

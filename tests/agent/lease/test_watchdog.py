@@ -271,6 +271,7 @@ def test_a_finalizer_of_the_app_that_blocks_one_thread_does_not_block_the_other(
         looking.stop()
 
 
+@pytest.mark.plants_bug
 def test_failed_check_is_retried():
     """Memory may run out briefly. If the thread died, nothing would enforce the lease expiry."""
     calls: list[int] = []

@@ -279,6 +279,7 @@ def test_hook_behind_a_thread_of_an_earlier_hold_times_out(unlocked):
     asyncio.run(scenario())
 
 
+@pytest.mark.plants_bug
 def test_wrapped_generator_that_cannot_run_is_a_failure():
     @contextlib.contextmanager
     def load(hold):
