@@ -97,7 +97,7 @@ class FlowControl(asyncio.BaseProtocol):
     def data_received(self, data: bytes | memoryview) -> None:
         if self.unparsed is not None:
             self.unparsed = memoryview(bytes(self.unparsed) + data)
-        elif len(data) <= SMALL_SLICE_BYTES:
+        elif len(data) < SMALL_SLICE_BYTES:
             self._parse(data)
         elif (rest := self._parse_slices(memoryview(data))) is not None:
             self.unparsed = memoryview(bytes(rest))  # the caller may reuse its buffer

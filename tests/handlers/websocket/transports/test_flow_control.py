@@ -172,9 +172,11 @@ def test_flood_of_frames_takes_turns(
     run_scenario(scenario)
 
 
-def test_held_back_data_stays_with_its_connection(each_transport: str, run_scenario: RunScenario) -> None:
+def test_held_back_data_stays_with_its_connection(
+    each_transport: str, signed: SelfSigned | None, run_scenario: RunScenario
+) -> None:
     async def scenario() -> None:
-        async with connected(each_transport) as (a, to_a), connected(each_transport) as (b, to_b):
+        async with connected(each_transport, signed) as (a, to_a), connected(each_transport, signed) as (b, to_b):
             for _ in range(2):
                 to_a.write(frame(PONG, b"1234") * 1500 + frame(TEXT, b"a"))
                 to_b.write(frame(PONG, b"1234") * 1500 + frame(TEXT, b"b"))
