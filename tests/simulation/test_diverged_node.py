@@ -146,4 +146,4 @@ def test_an_error_in_a_decision_leaves_one_holder(
     cluster.run(8.0)
 
     assert (stopped(cluster), holders(cluster)) == (stops, [1] * 3)
-    assert all(error.__name__ in violation for violation in cluster.verify())
+    assert cluster.verify() == []
