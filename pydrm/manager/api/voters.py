@@ -162,14 +162,15 @@ class Voters:
         This node's connections don't tell: one outlasts a power cut by seconds, and a starting node lacks some.
         """
         while True:
-            engine = self._running().engine
+            node = await self._until_quorum(name, deadline)
             try:
-                await engine.request(name, _PING, timeout=min(deadline - self._clock.now(), _RESPONSE_TIMEOUT_S))
+                await node.engine.request(name, _PING, timeout=min(deadline - self._clock.now(), _RESPONSE_TIMEOUT_S))
                 return True
             except Unavailable as error:
                 if error.stopped:
                     raise
-                if error.unsent and name not in engine.status().linked:
+                # Without quorum, it may be this node that is cut off.
+                if error.unsent and node.quorum.exists and name not in node.engine.status().linked:
                     return False
                 if self._clock.now() + _RETRY_S >= deadline:
                     raise Unavailable(f"{name} was not replaced, because it may still be running: {error}") from None

@@ -339,3 +339,15 @@ def test_a_replacement_that_is_overtaken_keeps_the_new_voter(cluster: SimulatedC
 
     assert ask(cluster, "a", lambda drm: drm.voters.replace("c")) == "done"
     assert revision(cluster) == before + 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("leads", [False, True])
+def test_a_node_that_is_cut_off_does_not_take_a_voter_for_lost(cluster: SimulatedCluster, leads: bool):
+    before, (follower, name) = revision(cluster), followers(cluster)
+    via = leader(cluster) if leads else follower
+    cluster.partition([one for one in cluster.nodes if one != via])
+    cluster.nodes[via].host.app.call_later(7.0, cluster.heal)
+
+    assert ask(cluster, via, lambda drm: drm.voters.replace(name)) == "done"
+    assert revision(cluster) == before
