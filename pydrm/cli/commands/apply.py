@@ -3,8 +3,8 @@
 
 The source `APPLIED` owns the resources that `pydrm apply` added. Its `budgets` field records the limits that were set
 with them. A later `apply` therefore knows what it may prune: it keeps resources that the app or another source has
-added since, and budgets whose limits have changed since. While a budget is being set, its entry is None, so that the
-next `apply` completes an interrupted one even if the limits already match.
+added since, and budgets whose limits have changed since. While budgets are being set, the field `unfinished` names
+them, so that the next `apply` completes an interrupted one even if the limits already match.
 
 The source's `listed` field records the ids from all applied files. A resource with such an id is also pruned if a node
 added it from its own configuration, even after an earlier `apply` removed it. If the field is full, the source takes
@@ -134,10 +134,11 @@ class Differences:
             DrmError: As for the methods of `Client`.
         """
         differing = client.compare(applicable.resources)
-        rows, set_before = client.budgets.list(), _budgets_set_before(client)
+        rows = client.budgets.list()
         listed = {resource.id for resource in applicable.resources}
         others = [row for row in client.resources() if row["id"] not in listed | {APPLIED}] if prune else []
-        earlier = listed_in(client.get(APPLIED))
+        source = client.get(APPLIED)
+        earlier = listed_in(source)
         configured = set(client.applied.configured())
         removable = configured.intersection(earlier)
         gone = [row["id"] for row in others if row["source"] == APPLIED or row["id"] in removable]
@@ -150,8 +151,8 @@ class Differences:
             new=[id for id, fields in differing.items() if fields is None],
             changed={id: fields for id, fields in differing.items() if fields is not None},
             gone=gone,
-            budgets=_missing_budgets(applicable.budgets, rows, set_before),
-            gone_budgets=_gone_budgets(applicable.budgets, rows, set_before) if prune else [],
+            budgets=_missing_budgets(applicable.budgets, rows, _unfinished_in(source)),
+            gone_budgets=_gone_budgets(applicable.budgets, rows, _budgets_set_before(client)) if prune else [],
             others=sum(row["source"] is None and row["id"] not in removable for row in others),
         )
 
@@ -180,14 +181,14 @@ class Differences:
         if self.budgets or self.gone_budgets:
             set_before = _budgets_set_before(client)
             if self.budgets:
-                _update_source(client, budgets=set_before | dict.fromkeys(self.budgets))
+                _update_source(client, unfinished=list(self.budgets))
             set_now = {
                 group: limits for name, limits in self.budgets.items() for group in client.budgets.set(name, **limits)
             }
             for group in self.gone_budgets:
                 client.budgets.remove(group)
-            kept = {group: limits for group, limits in set_before.items() if limits and group not in self.gone_budgets}
-            _update_source(client, budgets=kept | set_now)
+            kept = {group: limits for group, limits in set_before.items() if group not in self.gone_budgets}
+            _update_source(client, budgets=kept | set_now, unfinished=None)
 
     def as_json(self) -> dict[str, Any]:
         return {
@@ -207,37 +208,40 @@ def _fitting(ids: Sequence[str]) -> list[str]:
 
 
 def _update_source(client: Client, **fields: Any) -> None:
-    """Set *fields* in the definition of the source `APPLIED`, and keep its other fields."""
+    """Set *fields* in the definition of the source `APPLIED`, and keep its other fields. None removes a field."""
     source = client.get(APPLIED)
-    client.add(Resource(APPLIED, kind=APPLIED_KIND, **{**(source.fields if source is not None else {}), **fields}))
+    fields = {**(source.fields if source is not None else {}), **fields}
+    client.add(Resource(APPLIED, kind=APPLIED_KIND, **{name: one for name, one in fields.items() if one is not None}))
 
 
-def _budgets_set_before(client: Client) -> dict[str, Limits | None]:
+def _unfinished_in(source: Resource | None) -> Sequence[object]:
+    groups = source.get("unfinished") if source is not None else None
+    return groups if isinstance(groups, (list, tuple)) else ()
+
+
+def _budgets_set_before(client: Client) -> dict[str, Limits]:
     source = client.get(APPLIED)
     budgets: Any = source.get("budgets") if source is not None else None
     return budgets if isinstance(budgets, dict) else {}
 
 
 def _missing_budgets(
-    budgets: Sequence[SetBudget], rows: Sequence[Mapping[str, Any]], set_before: Mapping[str, Limits | None]
+    budgets: Sequence[SetBudget], rows: Sequence[Mapping[str, Any]], unfinished: Sequence[object]
 ) -> dict[str, Limits]:
-    """Return the limits of each budget that is missing from the cluster, differs there, or was being set."""
+    """Return the limits of each budget that is missing from the cluster, differs there, or is *unfinished*."""
     current = {row["group"]: row for row in rows}
     missing: dict[str, Limits] = {}
     for budget in budgets:
         limits = limits_of(budget)
         row = current.get(budget.group) or current.get(host_in(budget.group)) or {}
-        was_interrupted = set_before.get(budget.group, {}) is None
-        if was_interrupted or any(row.get(limit) != limits.get(limit) for limit in LIMITS):
+        if budget.group in unfinished or any(row.get(limit) != limits.get(limit) for limit in LIMITS):
             missing[budget.group] = limits
     return missing
 
 
 def _gone_budgets(
-    budgets: Sequence[SetBudget], rows: Sequence[Mapping[str, Any]], set_before: Mapping[str, Limits | None]
+    budgets: Sequence[SetBudget], rows: Sequence[Mapping[str, Any]], set_before: Mapping[str, Limits]
 ) -> list[str]:
     listed = {name for budget in budgets for name in (budget.group, host_in(budget.group))}
     current = {row["group"]: {limit: row[limit] for limit in LIMITS if row.get(limit) is not None} for row in rows}
-    return [
-        group for group, limits in set_before.items() if limits and group not in listed and current.get(group) == limits
-    ]
+    return [group for group, limits in set_before.items() if group not in listed and current.get(group) == limits]

@@ -198,3 +198,24 @@ def test_apply_that_is_interrupted_after_any_request_is_completed_by_the_next(
 
     assert len(results) > 5
     assert results == [result_of(manager)] * len(results)
+
+
+def test_budget_is_still_pruned_after_a_failed_change(config: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def fail(*arguments: Any, **options: Any) -> None:
+        raise Unavailable("no quorum")
+
+    manager = FakeManager()
+    with served(manager) as url:
+        apply = ["apply", config, "--prune", "--admin", url]
+        assert main(apply) == Exit.OK
+        monkeypatch.setattr(type(manager.budgets), "set", fail)
+        Path(config).write_text(CONFIG.replace("= 7", "= 8"))
+        assert main(apply) != Exit.OK
+        # Earlier releases prune by this field too.
+        recorded = manager.kept["pydrm.apply"]["budgets"]
+        Path(config).write_text(CONFIG.partition("[pydrm.budgets")[0])
+        assert main(apply) == Exit.OK
+
+    assert "api.example.com" not in manager.budgets.limits
+    assert recorded == {"api.example.com": {"connections": 7}}
+    assert set(manager.kept["pydrm.apply"].fields) == {"budgets", "listed"}
