@@ -164,3 +164,39 @@ async def test_signing_key_is_rotated_through_two_files_without_a_rejection(clus
         await asyncio.sleep(1)
 
     assert verified == [{old}, {old, new}, {new}]
+
+
+@with_cluster
+async def test_rotation_does_not_repeat_the_response_at_the_position_of_a_hook(cluster, tmp_path):
+    (file := tmp_path / "token").write_text("first")
+    (url, seen), headers, reported = await serve(cluster), {"Authorization": f"{{file:{file}}}"}, []
+
+    async def position(request):
+        request.hold.resume_from({"params": {"after": 1}})
+
+    async def store(response):
+        reported.append(response.url)
+
+    async def following(response):
+        return {"params": {"after": 1}, "later": True}
+
+    drm = await cluster.start_node(
+        lambda drm: (drm.on_request(position), drm.on_message(store), drm.on_message(following))
+    )
+    await drm.add(
+        HttpPoll(
+            "r",
+            url=url,
+            interval=5,
+            headers=headers,
+            on_request="position",
+            on_change="store",
+            next_request="following",
+        )
+    )
+    for value in ("second", "third", "third"):
+        await asyncio.sleep(15)
+        file.write_text(value)
+
+    assert changes(seen) == ["first", "second", "third"]
+    assert reported == [f"{url}?after=1"]

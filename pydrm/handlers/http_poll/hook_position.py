@@ -31,6 +31,10 @@ class HookPosition:
         if self._was_applied and not position.failures:
             self._progress.move_to(replace(position, due_s=now_s, wait_s=0.0))
 
+    def continue_from(self, previous: HookPosition) -> None:
+        """Continue the run of *previous*, in which the application has lost no response."""
+        self._was_applied |= previous._was_applied
+
     def apply_before_request(self) -> None:
         """Apply the position, if any. Raises Repositioned if the request must be prepared again, or Temporary."""
         before = self._progress.position
