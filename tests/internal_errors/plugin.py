@@ -28,29 +28,32 @@ ERRORS_SHOWN = 3
 class InternalErrors:
     """The pytest plugin, which tests/conftest.py registers."""
 
+    _from_subprocesses: Path
+
     def __init__(self) -> None:
         self._watcher = Watcher(self._report)
         self._current: list[str] = []
         self._late: list[str] = []
 
-    @pytest.fixture(scope="session", autouse=True)
-    def _subprocess_errors(self) -> Iterator[Path]:
-        """Start watching, and yield the file to which subprocesses append their errors."""
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtestloop(self) -> Iterator[None]:
         with contextlib.suppress(ImportError):
             import_module("uvloop")
         with pytest.MonkeyPatch.context() as patch, tempfile.NamedTemporaryFile(prefix="internal-errors-") as file:
             self._watcher.install(patch.setattr)
             patch.setattr(subprocess.Popen, "__init__", _with_watcher(subprocess.Popen.__init__, file.name))
-            yield Path(file.name)
+            self._from_subprocesses = Path(file.name)
+            result = yield
             collect_garbage()
-            self._late += _take(Path(file.name))
+            self._late += _take(self._from_subprocesses)
+        return result
 
     @pytest.fixture(autouse=True)
-    def _internal_errors(self, request: pytest.FixtureRequest, _subprocess_errors: Path) -> Iterator[None]:
+    def _internal_errors(self, request: pytest.FixtureRequest) -> Iterator[None]:
         self._watcher.test = request.node
         yield
         self._watcher.test = None
-        errors, self._current = [*self._current, *_take(_subprocess_errors)], []
+        errors, self._current = [*self._current, *_take(self._from_subprocesses)], []
         if errors and not request.node.get_closest_marker("plants_bug"):
             shown = list(dict.fromkeys(errors))[:ERRORS_SHOWN]
             pytest.fail("\n".join(["an internal error; see tests/internal_errors", *shown]), pytrace=False)
