@@ -19,7 +19,7 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.errors import Permanent
 from pydrm.handlers.delivery.callbacks import Callback, Callbacks, Decode, call, with_policy_of
 from pydrm.handlers.delivery.counters import Counts
-from pydrm.handlers.delivery.decoding import LARGE_BYTES, copied, decoded, fingerprint
+from pydrm.handlers.delivery.decoding import LARGE_BYTES, copied, decoded
 from pydrm.handlers.delivery.retries import Retried
 from pydrm.handlers.http.response import HttpResponse, all_lines, header_lines
 from pydrm.handlers.http_poll.failures import Failures
@@ -86,16 +86,15 @@ class Notifier:
         if response is None:
             return None
         self._hold.note_message()
-        wanted = (on_response, on_change if changed else None, next_request if follows else None)
-        callbacks = [callback for callback in wanted if callback is not None]
-        # Copying millions of lists for a retry takes seconds, and is only needed if a callback has changed them.
-        may_copy = is_large and any(isinstance(callback, Retried) for callback in callbacks[1:])
-        original = fingerprint(response.data) if may_copy else None
-        result: Following | None = None
-        for index, callback in enumerate(callbacks):
-            is_original = index == 0 or (original is not None and fingerprint(response.data) == original)
-            result = await self._call(callback, response, fetched, is_original=is_original)
-        return result if follows and next_request is not None else None
+        is_first = True
+        for callback in (on_response, on_change if changed else None):
+            if callback is not None:
+                await self._call(callback, response, fetched, is_first=is_first)
+                is_first = False
+        if next_request is None or not follows:
+            return None
+        follow: Following | None = await self._call(next_request, response, fetched, is_first=is_first)
+        return follow
 
     def _response(self, fetched: HttpResponse, changed: bool) -> Response:
         data = self._data(fetched)
@@ -118,12 +117,12 @@ class Notifier:
     def _decoded(self, fetched: HttpResponse) -> Any:
         return decoded(fetched.body, self._plan.decode, fetched.headers.get("Content-Type", ""))
 
-    async def _call(self, callback: Callback, response: Response, fetched: HttpResponse, *, is_original: bool) -> Any:
-        """Call *callback*, with equal data in each attempt. The data *is_original* if no other has changed it."""
+    async def _call(self, callback: Callback, response: Response, fetched: HttpResponse, *, is_first: bool) -> Any:
+        """Call *callback*, with equal data in each attempt. It *is_first* if no other has had *response*."""
         decode: Decode | None = None
         received: object = None
         if isinstance(callback, Retried) and response.data is not None:
-            if is_original:
+            if is_first:
                 decode = self._decoded
                 received = fetched
             else:

@@ -1,16 +1,16 @@
-"""Large JSON is decoded in a turn, and is only copied for a retry if a callback has changed it."""
+"""Large JSON is decoded in a turn, and a retry gets it as the earlier callbacks have left it."""
 
 from __future__ import annotations
 
 import asyncio
+import tracemalloc
 from decimal import Decimal
-from unittest.mock import Mock
 
 import pytest
 from aiohttp import web
 
 from pydrm import HttpPoll, Temporary
-from pydrm.handlers.delivery.decoding import LARGE_BYTES, copied, decoded
+from pydrm.handlers.delivery.decoding import LARGE_BYTES, decoded
 from pydrm.handlers.http_poll import notifier
 from tests.handlers.delivery.busy_node import BusyNode
 from tests.real_kinds.cluster import with_cluster
@@ -38,9 +38,9 @@ async def test_bodies_that_arrive_together_are_decoded_in_turns(cluster, monkeyp
     assert len(node.handled) == 12
 
 
-@pytest.mark.parametrize("convert", [int, float, Decimal])
+@pytest.mark.parametrize("convert", [float, Decimal])
 @with_cluster
-async def test_retry_gets_what_an_earlier_callback_has_left(cluster, convert, monkeypatch):
+async def test_retry_gets_what_an_earlier_callback_has_left(cluster, convert):
     def register(drm):
         @drm.on_message
         async def first(response):
@@ -53,11 +53,36 @@ async def test_retry_gets_what_an_earlier_callback_has_left(cluster, convert, mo
                 raise Temporary("the database is down")
 
     types = []
-    monkeypatch.setattr(notifier, "copied", copy := Mock(wraps=copied))
     drm = await cluster.start_node(register)
     url = f"http://{await cluster.serve_http(serve)}"
 
     await drm.add(HttpPoll("r", url=url, interval=60, decode="json", on_response="first", on_change="second"))
     await asyncio.sleep(5)
 
-    assert (types, copy.called) == ([convert, convert], convert is not int)
+    assert types == [convert, convert]
+
+
+@pytest.mark.parametrize("is_cyclic", [False, True])
+@with_cluster
+async def test_references_that_a_callback_adds_are_not_expanded(cluster, is_cyclic):
+    def register(drm):
+        @drm.on_message
+        async def first(response):
+            data = response.data
+            data["links"] = [data] if is_cyclic else [data["padding"]] * 500
+            tracemalloc.start()
+
+        @drm.on_message(on_error="retry")
+        async def second(response):
+            peaks.append(tracemalloc.get_traced_memory()[1])
+            tracemalloc.stop()
+
+    peaks = []
+    drm = await cluster.start_node(register)
+    url = f"http://{await cluster.serve_http(serve)}"
+
+    await drm.add(HttpPoll("r", url=url, interval=60, decode="json", on_response="first", on_change="second"))
+    await asyncio.sleep(5)
+
+    [peak] = peaks
+    assert peak < 50 * LARGE_BYTES
