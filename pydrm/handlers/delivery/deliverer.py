@@ -52,6 +52,7 @@ class Deliverer(ABC, Generic[T, M]):
         "_hold",
         "_position_path",
         "_received_position",
+        "_skipped_at",
         "_warned",
         "finished",
         "is_delivering",
@@ -72,6 +73,7 @@ class Deliverer(ABC, Generic[T, M]):
         self._received_position: Json = None
         # Further warnings about this connection's messages are logged at DEBUG level.
         self._warned = False
+        self._skipped_at = 0.0
         self.finished = 0
         self.is_delivering = False
         self._batch: Batch[T, M] | None = None
@@ -191,7 +193,11 @@ class Deliverer(ABC, Generic[T, M]):
         """
         turns, now = self._counts.turns, self._counts.now()
         if now >= turns.ends_at:
-            await turns.wait(self._hold._calls, self._hold.resource.id, now, now)
+            # A quiet resource must still go first, although its keepalives are skipped too.
+            running = self._hold._calls
+            idle_since = max(running.callback_ended_at, self._skipped_at)
+            now = await turns.wait(running, self._hold.resource.id, now, idle_since)
+        self._skipped_at = now
 
     def _finish(self, done: list[tuple[T, M | None]]) -> None:
         """Account for the part of a batch that is *done*, and note the checkpoint after it."""
