@@ -7,6 +7,7 @@ It holds a healthy websocket, and beside it one flooded resource after another. 
 from __future__ import annotations
 
 import asyncio
+import gc
 import importlib
 import json
 import logging
@@ -30,20 +31,23 @@ class OwnTimeClock(SystemClock):
     """
     A clock that omits the time for which other processes keep this one waiting.
 
-    While the process computes, it advances by the CPU time, divided by the machine's *slowness*. So only the node's own
-    work can cost it the lease. Otherwise it creeps, so that renewals still fall due.
+    While the process computes, it advances by the CPU time, but by at most 0.1 s between two readings. So the node only
+    loses its lease if its own work keeps starving the renewals. Otherwise it creeps, so that they still fall due.
     """
 
-    def __init__(self, slowness):
-        self._slowness = slowness
+    def __init__(self):
         self._lock = threading.RLock()
-        self._read_at = self._crept_s = time.monotonic()
+        self._now_s, self._read_at = time.monotonic(), 0.0
 
     def now(self):
         with self._lock:
-            before, self._read_at = self._read_at, time.monotonic()
-            self._crept_s += min(self._read_at - before, 0.1) / 10
-            return self._crept_s + time.process_time() / self._slowness
+            before, self._read_at = self._read_at, time.process_time() + time.monotonic() / 10
+            self._now_s += min(self._read_at - before, 0.1)
+            return self._now_s
+
+
+def count_collections():
+    return sum(generation["collections"] for generation in gc.get_stats())
 
 
 def memory_mib(name):
@@ -52,9 +56,9 @@ def memory_mib(name):
 
 async def main(plan):
     host = SystemHost()
-    host.clock = OwnTimeClock(plan["slowness"])
+    host.clock = OwnTimeClock()
     drm = ResourceManager(cluster="test", node="a", host=host, websocket_transport=plan["transport"])
-    messages, ticks, pauses_s = Counter(), [], []
+    messages, ticks = Counter(), []
 
     @drm.on_message
     async def healthy(message):
@@ -65,11 +69,6 @@ async def main(plan):
     async def count(message):
         messages[message.resource.id] += 1
         await asyncio.sleep(0.001)
-
-    def record_pause(since_s):
-        now_s = time.thread_time()
-        pauses_s.append((now_s - since_s) / plan["slowness"])
-        asyncio.get_running_loop().call_later(0.02, record_pause, now_s)
 
     async def hold(id, fields, expected):
         await drm.add(Resource(id, **fields), timeout=100)
@@ -87,12 +86,13 @@ async def main(plan):
         await drm.add(Websocket("healthy", url=plan["healthy"], **fields), timeout=100)
         await until(lambda: ticks)
         resource.setrlimit(resource.RLIMIT_DATA, ((memory_mib("VmData") + CAP_MIB) << 20,) * 2)
-        before, grown = memory_mib("VmRSS"), {}
-        record_pause(time.thread_time())
+        before, grown, collections = memory_mib("VmRSS"), {}, {}
         for id, (fields, expected) in plan["resources"].items():
+            earlier = count_collections()
             await hold(id, fields, expected)
+            collections[id] = count_collections() - earlier
             grown[id] = memory_mib("VmHWM") - before
-        json.dump({"pause_s": max(pauses_s), "grown_mib": grown}, sys.stdout)
+        json.dump({"collections": collections, "grown_mib": grown}, sys.stdout)
 
 
 if __name__ == "__main__":

@@ -1,7 +1,10 @@
 """
 No server stops a node: it keeps its default lease, a healthy customer stays connected, and memory is bounded.
 
-A busy machine must not fail this, so each server sends a fixed amount, and the lease runs on the node's CPU time.
+A busy machine must not fail this, so each server sends a fixed amount, and no single pause can use up the lease. The
+causes of long pauses are counted instead: garbage collections here, and the work in one iteration of the event loop in
+`test_undecodable.py` and `test_flow_control.py`.
+
 A node that buffered a flood would take at least twice the allowed memory.
 """
 
@@ -16,12 +19,10 @@ import subprocess
 import sys
 import threading
 import time
-import timeit
 import zlib
 from functools import partial
 from pathlib import Path
 
-import msgspec
 import pytest
 from websockets.frames import Frame, Opcode
 from websockets.utils import accept_key
@@ -30,13 +31,13 @@ from tests.matrix.third_party import _encode
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="measures memory with /proc")]
 
-# In CPU time. With the default lease, a longer pause can cancel handlers.
-PAUSE_MAX_S = 0.85
 BUFFERS_MIB = 50
 FLOOD_BYTES = 2 * BUFFERS_MIB << 20
 LISTS = 3_400_000
 # Each takes 64 bytes, or 80 in some versions of Python, and a pointer.
 DECODED_LISTS_MIB = LISTS * 88 >> 20
+# Unless they are postponed, Python 3.11 starts a collection for every 700 lists.
+COLLECTIONS_MAX = LISTS // 700 // 2
 
 OK = b"HTTP/1.1 200 OK\r\n"
 MESSAGES = {"on_message": "count", "decode": "json"}
@@ -133,11 +134,10 @@ def test_node_survives_a_server_that(case, loop):
             fields = {"kind": kind, "url": url, **fields, **(websocket_fields if kind == "websocket" else {})}
             resources[kind] = (fields, expected)
         healthy = f"ws://{stack.enter_context(serving(serve_healthy))}"
-        seen, log = run_node(loop=loop, transport=transport, healthy=healthy, resources=resources, slowness=slowness())
+        seen, log = run_node(loop=loop, transport=transport, healthy=healthy, resources=resources)
 
     assert ("lease lost" in log, len(healthy_connections)) == (False, 1), log
-    # One message is decoded at once. All other work must leave the loop to the app and the healthy customer.
-    assert behave is sends_empty_lists or seen["pause_s"] < PAUSE_MAX_S
+    assert max(seen["collections"].values()) < COLLECTIONS_MAX, seen
     assert max(seen["grown_mib"].values()) < BUFFERS_MIB + DECODED_LISTS_MIB * (behave is sends_empty_lists), seen
     assert "Traceback" not in log
 
@@ -147,12 +147,6 @@ def run_node(**plan):
     result = subprocess.run(command, cwd=Path(__file__).parents[3], capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stderr
     return json.loads(result.stdout), result.stderr
-
-
-def slowness():
-    """Return how much slower this machine is than one that decodes and frees a million lists in 0.15 s of CPU time."""
-    decode = partial(msgspec.json.decode, empty_lists(1_000_000))
-    return max(timeit.timeit(decode, timer=time.thread_time, number=1) / 0.15, 1)
 
 
 @contextlib.contextmanager
