@@ -148,6 +148,7 @@ def test_silent_resource_leaves_room_for_sends_to_another():
     assert Counter(error.unsent for [error] in flood) == {False: 256, True: 344}
 
 
+@pytest.mark.plants_bug
 def test_bug_in_a_relayed_request_stops_no_node(monkeypatch):
     cluster = running(slow_sender([]), "r")
     monkeypatch.setattr(relay, "reconnect", lambda agent, order: 1 / 0)
