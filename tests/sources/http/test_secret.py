@@ -53,3 +53,8 @@ def test_anything_starting_like_a_reference_counts_as_one() -> None:
     """Where entries must not have references, a false positive is the safer error."""
     assert names_secret({"a": [{"b": "x{env:"}]})
     assert not names_secret({"a": ["env:X", "{id}", 7, None]})
+
+
+def test_path_with_a_null_character_is_a_missing_secret() -> None:
+    with pytest.raises(SecretMissing, match="null character"):
+        revealed("{file:/run/key\0}", {})
