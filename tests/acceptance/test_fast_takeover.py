@@ -154,7 +154,11 @@ def test_a_node_with_a_custom_kind_sends_no_notice_and_says_why(tmp_path: Path):
         assert logged(scenario, "process exited") == 0
 
 
-@pytest.mark.parametrize("number", [signal.SIGUSR1, signal.SIGUSR2], ids=["closes all descriptors", "forks and dies"])
+@pytest.mark.parametrize(
+    "number",
+    [pytest.param(signal.SIGUSR1, marks=pytest.mark.plants_bug), signal.SIGUSR2],
+    ids=["closes all descriptors", "forks and dies"],
+)
 def test_a_holder_that_can_still_act_is_not_replaced(tmp_path: Path, number: int):
     path = tmp_path / "actions"
     path.touch()

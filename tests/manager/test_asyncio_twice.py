@@ -7,6 +7,7 @@ import pytest
 
 
 @pytest.mark.slow
+@pytest.mark.plants_bug
 def test_timeouts_are_failures_and_the_status_has_the_remedy():
     command = [sys.executable, "-m", "tests.manager.asyncio_twice"]
 
