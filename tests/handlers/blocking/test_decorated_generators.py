@@ -69,8 +69,8 @@ async def test_connect_hook_encloses_the_connection(cluster, kind, times):
 
 @pytest.mark.parametrize("proxy", [Proxy, AsyncProxy])
 @pytest.mark.parametrize("site", ["on_message", "on_request", "on_assigned", "on_attempt", "handler"])
-@with_cluster
 @pytest.mark.plants_bug
+@with_cluster
 async def test_yield_elsewhere_is_reported(cluster, site, proxy):
     """Registration only looks through one decorator."""
 

@@ -61,8 +61,8 @@ def test_a_library_without_the_method_that_a_guard_overrides_is_rejected(
         (Connection, "_reader", "redis+sentinel://{}/main", {"kind": "redis_stream", "streams": "s"}),
     ],
 )
-@with_cluster
 @pytest.mark.plants_bug
+@with_cluster
 async def test_status_names_a_missing_private_attribute(cluster, base, attribute, url, fields, monkeypatch):
     initialize = base.__init__
 
