@@ -131,6 +131,9 @@ def test_descriptor_is_closed_once(
         await asyncio.wait({held.task})
         if cluster is not None:
             await cluster.close()
+            # Events keep arriving, so a webhook opens more connections during a slow handshake.
+            while not sockets.empty():
+                await assert_closed_once(*sockets.get_nowait())
         assert sockets.empty()
         return had_request
 
