@@ -274,13 +274,13 @@ def test_a_finalizer_of_the_app_that_blocks_one_thread_does_not_block_the_other(
 @pytest.mark.plants_bug
 def test_failed_check_is_retried():
     """Memory may run out briefly. If the thread died, nothing would enforce the lease expiry."""
-    calls: list[int] = []
+    calls: list[threading.Thread] = []
     again = threading.Event()
 
     def new_check():
         def check() -> float:
-            calls.append(threading.get_ident())
-            if len(calls) > 20:
+            calls.append(threading.current_thread())
+            if len(calls) > 20 and len(set(calls)) == 2:
                 again.set()
             raise MemoryError
 
@@ -291,6 +291,9 @@ def test_failed_check_is_retried():
         assert again.wait(30)
     finally:
         checking.stop()
+        # A check that is still running would fail during the next test.
+        for thread in set(calls):
+            thread.join()
 
     assert len(set(calls)) == 2
 
