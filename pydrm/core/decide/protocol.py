@@ -51,7 +51,7 @@ def upgrade_target(state: State) -> int | None:
     if settings is None:
         return None
     voters = [state.nodes.get(voter.name) for voter in settings.voters]
-    alive_nodes = [node for node in state.nodes.values() if node.is_alive]
+    alive_nodes = [node for node in list(state.nodes.values()) if node.is_alive]
     highest = min([PROTOCOL, *(node.protocol if node is not None else 0 for node in (*voters, *alive_nodes))])
     return highest if highest > settings.protocol else None
 

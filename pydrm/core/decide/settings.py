@@ -126,7 +126,7 @@ def decide_raise_protocol(state: State, command: RaiseProtocol) -> Decision:
     # A voter that is down still has its vote, and will come back. A worker that is down must join anew first.
     behind = [
         f"{name} speaks protocol {node.protocol}"
-        for name, node in sorted(state.nodes.items())
+        for name, node in sorted(dict(state.nodes).items())
         if node.protocol < command.to and (node.is_alive or settings.voter(name) is not None)
     ]
     # A voter that never joined follows the log as well, and its version is unknown.

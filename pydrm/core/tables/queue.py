@@ -64,8 +64,8 @@ class Queue(Generic[T]):
 
         Each range is copied atomically, so other threads are only blocked for one range at a time.
         """
-        ranges = sorted(self._ranges.items())
-        return [item for _, numbers in ranges for _, item in sorted(numbers.items())]
+        ranges = sorted(self._ranges.copy().items())
+        return [item for _, numbers in ranges for _, item in sorted(numbers.copy().items())]
 
     def oldest_first(self) -> Iterator[T]:
         """Yield the items, lowest number first. As with `newest_first`, don't modify the queue while iterating."""

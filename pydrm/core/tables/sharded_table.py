@@ -68,7 +68,7 @@ class ShardedTable(ABC, Generic[K, R]):
         return self.get(key) is not None
 
     def __len__(self) -> int:
-        return sum(map(len, self._shards.values()))
+        return sum(map(len, list(self._shards.values())))
 
     def __iter__(self) -> Iterator[K]:
         return iter(self.keys())

@@ -54,8 +54,8 @@ class Candidates:
         self.suspects = {one.resource: one for one in suspected(state)} if state.rebalance_state.suspects else {}
         self._isolated = isolated(state) if self.suspects else ()
         self._withheld = withheld(state) if state.rebalance_state.suspects else {}
-        self.nodes = {name: node for name, node in sorted(state.nodes.items()) if accepts(node)}
-        # A copy, because this also runs on other threads, and a cordon may be removed concurrently.
+        # Copies, because this also runs on other threads.
+        self.nodes = {name: node for name, node in sorted(dict(state.nodes).items()) if accepts(node)}
         cordons = dict(state.cordons)
         self.cordoned = tuple([name for name in sorted(cordons) if name in self.nodes]) if cordons else ()
         self.drained = tuple([name for name in self.cordoned if cordons[name].drains]) if cordons else ()

@@ -64,9 +64,10 @@ def _avoided_or_cordoned(state: State) -> tuple[str, ...]:
 
 
 def silent(state: State) -> list[str]:
-    """Return the live nodes that have not reported their capabilities yet."""
-    reported = {name: capabilities.incarnation for name, capabilities in state.capabilities.items()}
-    return [name for name, node in state.nodes.items() if node.is_alive and reported.get(name) != node.incarnation]
+    """Return the live nodes that have not reported their capabilities yet. Thread-safe."""
+    reported = {name: capabilities.incarnation for name, capabilities in dict(state.capabilities).items()}
+    nodes = dict(state.nodes)
+    return [name for name, node in nodes.items() if node.is_alive and reported.get(name) != node.incarnation]
 
 
 def avoided(state: State) -> tuple[str, ...]:
@@ -84,7 +85,7 @@ def _crashing(state: State) -> tuple[str, ...]:
     if not state.rebalance_state.unstable:
         return ()
     apart = isolated(state)
-    alive_nodes = [name for name, node in list(state.nodes.items()) if node.is_alive]
+    alive_nodes = [name for name, node in dict(state.nodes).items() if node.is_alive]
     names = tuple([one.node for one in state.rebalance_state.unstable if one.avoided and one.node in alive_nodes])
     if 2 * len(names) >= len(alive_nodes):
         return apart

@@ -137,16 +137,16 @@ class TopicIndex:
                 continue
             seen.add((id(branch), position))
             more = branch.branches
-            if _ANY in more:
-                places.append((more[_ANY], position))
+            if (child := more.get(_ANY)) is not None:
+                places.append((child, position))
             if position == len(words):
                 yield branch.subscriptions
                 continue
             if branch.any:
                 places.append((branch, position + 1))
             for word in (words[position], _ONE):
-                if word in more:
-                    places.append((more[word], position + 1))
+                if (child := more.get(word)) is not None:
+                    places.append((child, position + 1))
 
     def _path(self, pattern: str) -> list[_Branch]:
         """Return the branches from the root to the end of *pattern*, creating missing ones."""
