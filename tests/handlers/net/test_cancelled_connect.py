@@ -153,3 +153,34 @@ def test_descriptor_is_closed_once(
 
     monkeypatch.setattr("pydrm.handlers.net.dial.OwnSocket", new_socket)
     run_scenario(scenario)
+
+
+@pytest.mark.parametrize("steps", range(3))
+def test_rejection_after_a_cancellation_is_not_logged(steps: int, run_scenario: RunScenario) -> None:
+    """picows shields its handshake, and Python 3.14 logs the exception of a shielded future that nobody awaits."""
+    pytest.importorskip("picows")
+    kind = BuiltIn(Callbacks(), clock=SystemClock(), random=Random(7), websocket_transport="picows")._make("websocket")
+    errors: list[str] = []
+
+    async def scenario() -> None:
+        loop = asyncio.get_running_loop()
+        loop.set_exception_handler(lambda _, context: errors.append(context["message"]))
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            listener.setblocking(False)
+            held = Held(kind, Resource("r", kind="websocket", url=f"ws://127.0.0.1:{listener.getsockname()[1]}"))
+            accepted, _ = await loop.sock_accept(listener)
+            with accepted:
+                await loop.sock_recv(accepted, 65536)
+                for _ in range(10):
+                    await asyncio.sleep(0)
+                accepted.send(b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n")
+                for _ in range(steps):
+                    await asyncio.sleep(0)
+                held.task.cancel()
+                await asyncio.wait({held.task})
+                for _ in range(10):
+                    await asyncio.sleep(0)
+
+    run_scenario(scenario)
+
+    assert errors == []
