@@ -174,3 +174,20 @@ def test_a_webhook_whose_receiver_responds_with_errors_stays() -> None:
 
 def test_a_random_run_in_which_nodes_lose_their_outbound_network() -> None:
     assert live(0, profile="outbound").violations == []
+
+
+def test_an_impaired_node_that_holds_everything_recovers_without_a_trial() -> None:
+    cluster = quiet(9)
+    cluster.cut_outbound("b", drops=False)
+    cluster.run(50.0)
+    assert list(details(cluster)) == ["b"]
+    for name in "ac":
+        cluster.stop(name)
+    cluster.restore_outbound("b")
+    cluster.run(3.0)
+    assert loads(cluster) == [0, 9, 0]
+
+    cluster.settle(60.0)
+
+    assert loads(cluster) == [3, 3, 3]
+    assert cluster.verify() == []
