@@ -1,0 +1,25 @@
+"""`shielded`: waits for a shared future, which continues if the caller is cancelled."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TypeVar
+
+T = TypeVar("T")
+
+
+async def shielded(future: asyncio.Future[T]) -> T:
+    """
+    Like `asyncio.shield`, for a future that may fail.
+
+    On Python 3.14, that function logs a failure once for each cancelled caller, even if another one handles it.
+    """
+    try:
+        if not future.done():
+            await asyncio.wait([future])
+    except asyncio.CancelledError:
+        # If both happened at once, asyncio would log the failure as never retrieved.
+        if future.done() and not future.cancelled():
+            future.exception()
+        raise
+    return future.result()
