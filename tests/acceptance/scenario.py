@@ -20,6 +20,7 @@ from typing import Any
 import attrs
 
 from pydrm.client.client import Client
+from pydrm.core.decide.placement.isolation import _RIGHT_AFTER_MS
 from pydrm.testing.diary import Diary, Stay
 from pydrm.testing.node_process import PROGRAM, Answer
 from pydrm.testing.processes import ProcessCluster
@@ -34,6 +35,7 @@ __all__ = [
     "PATIENCE_S",
     "Scenario",
     "make_scenario",
+    "spaced",
     "with_app",
 ]
 
@@ -176,3 +178,15 @@ def make_scenario(
             except BaseException as error:
                 error.add_note(f"at {time.monotonic():.2f}\n{cluster.log_tails()}")
                 raise
+
+
+def spaced(rounds: range) -> Iterator[int]:
+    """
+    Yield the rounds of a test that crashes holders, and let the holders survive for a while after every second one.
+
+    Otherwise, crash isolation blames a resource that was on each of these nodes, and withholds it for minutes.
+    """
+    for number in rounds:
+        if number and number % 2 == 0:
+            time.sleep(_RIGHT_AFTER_MS / 1000 + LEASE_TTL_S)
+        yield number

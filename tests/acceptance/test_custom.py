@@ -24,7 +24,7 @@ import pytest
 
 from pydrm.testing.processes import ProcessCluster
 from tests.acceptance.freezing import freeze_between_callbacks
-from tests.acceptance.scenario import LEASE_TTL_S, with_app
+from tests.acceptance.scenario import LEASE_TTL_S, spaced, with_app
 from tests.servers import mosquitto, postgres
 from tests.waiting import PATIENCE_S
 
@@ -179,7 +179,7 @@ def scenario(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scenar
 
 def test_resources_resume_under_higher_tokens_after_kill_9(scenario: Scenario, rounds: range) -> None:
     """Only a nightly run that the dead node had started is repeated, and the job is told so."""
-    for number in rounds:
+    for number in spaced(rounds):
         victim = scenario.holder_of(("channel-0", "mqtt-0", "job-0")[number % 3])
         scenario.cluster[victim].kill()
         scenario.all_go_on()

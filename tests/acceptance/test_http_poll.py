@@ -16,7 +16,7 @@ from pathlib import Path
 import attrs
 
 from pydrm.testing.processes import ProcessCluster
-from tests.acceptance.scenario import LEASE_TTL_S
+from tests.acceptance.scenario import LEASE_TTL_S, spaced
 from tests.servers import nginx
 from tests.waiting import PATIENCE_S, wait_until
 
@@ -92,7 +92,7 @@ def make_scenario(directory: Path) -> Iterator[tuple[ProcessCluster, Log]]:
 
 def test_kill_9_neither_repeats_nor_skips_a_poll(tmp_path: Path, rounds: range) -> None:
     with make_scenario(tmp_path) as (cluster, log):
-        for number in rounds:
+        for number in spaced(rounds):
             victim = "abc"[number % 3]
             cluster[victim].kill()
             log.wait_until_all_polled(time.time())

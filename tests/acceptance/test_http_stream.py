@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import json
 import os
 import sys
@@ -16,7 +17,7 @@ from pydrm import Client, HttpStream, ResourceManager, StreamEvent
 from pydrm.testing.ports import Ports
 from pydrm.testing.processes import ProcessCluster
 from tests.acceptance.json_lines import JsonLines
-from tests.acceptance.scenario import LEASE_TTL_S, LONG_TTL_S, with_app
+from tests.acceptance.scenario import LEASE_TTL_S, LONG_TTL_S, spaced, with_app
 from tests.servers import nginx, program, running
 from tests.waiting import PATIENCE_S, wait_until
 
@@ -70,7 +71,7 @@ def test_a_planned_move_repeats_nothing_and_kill_9_loses_nothing(
         cluster.wait_ready(timeout_s=PATIENCE_S)
         wait_for_progress()
 
-        for is_planned in (True, *(False for _ in rounds)):
+        for is_planned in itertools.chain([True], (False for _ in spaced(rounds))):
             for name in commands:
                 victim, token = stored(name, "node")[-1], stored(name, "token")[-1]
                 if is_planned:

@@ -21,7 +21,7 @@ import redis
 from pydrm.testing.processes import ProcessCluster
 from tests.acceptance.freezing import freeze_between_callbacks
 from tests.acceptance.json_lines import JsonLines
-from tests.acceptance.scenario import LEASE_TTL_S, with_app
+from tests.acceptance.scenario import LEASE_TTL_S, spaced, with_app
 from tests.servers import Server, redis_server
 from tests.waiting import PATIENCE_S
 
@@ -140,7 +140,7 @@ def test_kill_9_loses_no_entry_and_delivers_none_under_an_old_token(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rounds: range
 ) -> None:
     with make_scenario(tmp_path, monkeypatch) as (scenario, writer):
-        for _ in rounds:
+        for _ in spaced(rounds):
             victim = scenario.holder_of("stream-0")
             scenario.cluster[victim].kill()
             scenario.wait_until_heard(writer.written + 1)

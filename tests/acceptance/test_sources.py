@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from pydrm.client.client import Client
-from tests.acceptance.scenario import LEASE_TTL_S, Scenario, make_scenario, with_app
+from tests.acceptance.scenario import LEASE_TTL_S, Scenario, make_scenario, spaced, with_app
 from tests.sources.nginx import Nginx
 from tests.waiting import PATIENCE_S
 
@@ -104,7 +104,7 @@ def test_one_node_fetches_and_another_takes_over_after_a_kill(tmp_path: Path, ro
         asked_more(nginx, 6)
         assert len(holders(nginx)) == 1
 
-        for _ in rounds:
+        for _ in spaced(rounds):
             victim = fetcher(nginx)
             killed_s = scenario.cluster[victim].kill()
             somebody_else_asks(nginx, victim)
@@ -202,7 +202,7 @@ def test_file_and_plugin_sources_fail_over(tmp_path: Path, kind: str, rounds: ra
         held(scenario, scenario.ids)
 
         ids = list(scenario.ids)
-        for number in rounds:
+        for number in spaced(rounds):
             victim = str(shown(scenario)["holder"])
             killed_s = scenario.cluster[victim].kill()
             gone = ids.pop(0)

@@ -22,7 +22,7 @@ from pydrm.testing.processes import ProcessCluster
 from tests.acceptance.feed import Feed
 from tests.acceptance.freezing import freeze_between_callbacks
 from tests.acceptance.json_lines import JsonLines
-from tests.acceptance.scenario import with_app
+from tests.acceptance.scenario import spaced, with_app
 from tests.waiting import PATIENCE_S, wait_until
 
 LEASE_TTL_S = 2.0
@@ -130,7 +130,7 @@ def test_kill_9_of_the_holder_loses_nothing_in_between(
 ) -> None:
     """The third party keeps producing messages, and the next holder resumes after the last checkpoint."""
     with make_scenario(tmp_path, monkeypatch) as scenario:
-        for number in rounds:
+        for number in spaced(rounds):
             time.sleep(1.5)
             victim = scenario.holder(RESOURCES[number % len(RESOURCES)])
             killed_s = scenario.cluster[victim].kill()
@@ -152,7 +152,7 @@ def test_frozen_holder_delivers_nothing_on_resume(
 ) -> None:
     """Messages wait in its sockets, and its tokens are stale by the time it could read them."""
     with make_scenario(tmp_path, monkeypatch) as scenario:
-        for number in rounds:
+        for number in spaced(rounds):
             victim = scenario.holder(RESOURCES[number % len(RESOURCES)])
             frozen_s = freeze_between_callbacks(scenario.cluster[victim])
             scenario.until_all_are_held(frozen_s + LEASE_TTL_S)
@@ -213,7 +213,7 @@ def test_acknowledged_sends_arrive_despite_a_killed_holder(
     yet; see docs/limits.md.
     """
     with make_scenario(tmp_path, monkeypatch) as scenario:
-        for number in rounds:
+        for number in spaced(rounds):
             senders = [Sender(f"{number}{name}", scenario.cluster[name].admin) for name in "abc"]
             for sender in senders:
                 sender.start()
