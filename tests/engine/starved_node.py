@@ -30,6 +30,8 @@ class Count(logging.Handler):
 
 
 async def main(addresses: dict[str, str]) -> None:
+    # Count the errors of one attempt. How many retries fit into the time depends on the machine's load.
+    asyncio.constants.ACCEPT_RETRY_DELAY = STARVED_S
     complaints = Count()
     logging.getLogger("asyncio").addHandler(complaints)
     a, b = Peer("a", addresses, "ab"), Peer("b", addresses, "ab")
@@ -38,13 +40,14 @@ async def main(addresses: dict[str, str]) -> None:
         hoard = hoarded()
         say("starved")
         deadline = asyncio.get_running_loop().time() + STARVED_S
-        sent = 0
+        sent = errors = 0
         while asyncio.get_running_loop().time() < deadline:
             a.transport.send("b", Vote(sent))
             sent += 1
+            errors = complaints.count
             await asyncio.sleep(0.02)
         await until(lambda: len(b.frames) == sent)
-        say(f"{len(b.frames)} {complaints.count} {a.events} {b.events}".replace("'", ""))
+        say(f"{len(b.frames)} {errors} {a.events} {b.events}".replace("'", ""))
         for descriptor in hoard:
             os.close(descriptor)
         say("fed")
