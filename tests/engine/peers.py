@@ -50,6 +50,9 @@ class Peer:
             random=random.Random(0),
             security=security or Security(),
         )
+        self._dials = 0
+        self._connect = self.transport._dialler._connect
+        self.transport._dialler._connect = self._counted_connect
 
     @property
     def problem(self) -> str:
@@ -63,10 +66,22 @@ class Peer:
     def pending_connections(self) -> int:
         return len(self.transport._pending)
 
+    @property
+    def is_connecting(self) -> bool:
+        """Whether a new connection may still replace a link. A dial is only pending after its TCP handshake."""
+        return bool(self._dials or self.pending_connections)
+
     def connection_with(self, peer: str) -> frozenset[object]:
         """Return both addresses of the link's TCP connection, to check that two nodes share it."""
         stream = self.transport._links[peer]._stream
         return frozenset({stream.get_extra_info("sockname"), stream.get_extra_info("peername")})
+
+    async def _counted_connect(self, name: str, ip: str, port: int) -> str:
+        self._dials += 1
+        try:
+            return await self._connect(name, ip, port)
+        finally:
+            self._dials -= 1
 
     def _receive(self, peer: str, frame: Frame) -> None:
         if frame == Vote(666):

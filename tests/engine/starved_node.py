@@ -36,7 +36,7 @@ async def main(addresses: dict[str, str]) -> None:
     logging.getLogger("asyncio").addHandler(complaints)
     a, b = Peer("a", addresses, "ab"), Peer("b", addresses, "ab")
     async with running(a, b):
-        await until(lambda: a.links and b.links and not a.pending_connections and not b.pending_connections)
+        await until(lambda: a.links and b.links and not a.is_connecting and not b.is_connecting)
         hoard = hoarded()
         say("starved")
         deadline = asyncio.get_running_loop().time() + STARVED_S

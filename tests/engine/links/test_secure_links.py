@@ -52,12 +52,7 @@ def secured(name: str, addresses: Addresses, certificates: Certificates, dials: 
 async def exchange(a: Peer, b: Peer) -> None:
     """Return once something has arrived each way."""
     await until(
-        lambda: (
-            b.hello.node in a.links
-            and a.hello.node in b.links
-            and not a.pending_connections
-            and not b.pending_connections
-        )
+        lambda: b.hello.node in a.links and a.hello.node in b.links and not a.is_connecting and not b.is_connecting
     )
     count = len(a.frames), len(b.frames)
     a.transport.send(b.hello.node, Vote(1))
@@ -75,7 +70,7 @@ async def test_nodes_with_certificates_of_one_ca_are_linked(
     """Each pair shares one connection, and each peer's certificate is logged once."""
     peers = {name: secured(name, addresses, certificates) for name in "abc"}
     async with running(*peers.values()):
-        await until(lambda: all(len(peer.links) == 2 and not peer.pending_connections for peer in peers.values()))
+        await until(lambda: all(len(peer.links) == 2 and not peer.is_connecting for peer in peers.values()))
         for one, other in combinations("abc", 2):
             assert peers[one].connection_with(other) == peers[other].connection_with(one)
             await exchange(peers[one], peers[other])
