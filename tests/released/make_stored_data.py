@@ -96,6 +96,8 @@ async def store(directory: Path) -> None:
     async with stage(), Receiver(500, *HOOKS) as receiver:
         nodes = [node(name, directory, begin=_begin, host=_host()) for name in NODES]
         await asyncio.gather(*(manager.start() for manager in nodes))
+        # A voter can only be removed once this node has seen the others join.
+        await until(lambda: not nodes[0].status()["unavailable_voters"])
         await _fill(nodes[0], receiver, directory)
         await until(lambda: len({manager.status()["digest"] for manager in nodes}) == 1)
         failed = [attrs.asdict(row) for row in await nodes[0].webhooks.failed()]
