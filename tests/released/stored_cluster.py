@@ -40,6 +40,7 @@ RELEASES = {
     "eb46e39": 9,
     "3ac2443": 9,
     "9d284c3": 9,
+    "c070915": 9,
 }
 
 # In the archive, beside the directories: what the nodes showed just before they were killed.
