@@ -243,5 +243,8 @@ class _Engine:
         self._log.receivers[node](self._name, payload, (response := asyncio.Future()).set_result)
         return await asyncio.sleep(_MESSAGE_S, await asyncio.shield(response))
 
+    def leader_delay_s(self, now: float, *, is_late: bool) -> float:
+        return 0.0
+
     def propose_as(self, client: object) -> None:
         pass

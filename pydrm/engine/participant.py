@@ -63,6 +63,13 @@ class Port(Protocol):
     def submit(self, command: Command) -> None:
         """Submit *command* to the log at the next tick. It is not retried and may be lost silently."""
 
+    def leader_delay_s(self, now: float, *, is_late: bool) -> float:
+        """
+        Return the current round-trip time to the leader; 0 if unknown. Call it on each tick.
+
+        It is measured only while a renewal *is_late*. A slow leader may then be replaced; see `delays`.
+        """
+
     def propose_as(self, client: Incarnation) -> None:
         """Propose the app's requests as this incarnation from now on."""
 

@@ -84,6 +84,8 @@ class EarlyClose:
         self._timer = None
         now = self._clock.now()
         left_s = self.lease.close_at - now
+        if left_s <= 0 and (self._running or self._waiting):
+            self.lease.closed_early_at = now
         if left_s > 0:
             self._restart_batch()
         # Any later, the second cancellation at the deadline would leave a handler less time than it has without this.

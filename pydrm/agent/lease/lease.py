@@ -17,7 +17,8 @@ different nodes are never compared. The protocol compares durations on clocks wh
              each attempt has its own count and its own recorded time. A Join is renewal 0 under the same rule; each
              attempt has its own nonce.
     Rule 2.  Only a healthy node renews. A node that can't reach the leader, lags in applying the log, or has an
-             unresponsive application couldn't learn that it lost a resource, so it must let its lease expire.
+             unresponsive application couldn't learn that it lost a resource, so it must let its lease expire. So must
+             a node whose link to the leader is too slow to keep resources open: its renewals would prevent a failover.
     Rule 3.  The lease is valid while now < deadline, computed at each point of use. There is no flag, which would have
              to be cleared in time.
     Rule 4.  A lease that ran out is fenced: all its handles are force-closed. Only a renewal recorded after the fencing
@@ -57,6 +58,8 @@ _JOIN_RETRY_S = 0.2
 # A renewal may be this late without any handler being cancelled. That covers the slack, an election (0.6 s at most,
 # unless the vote is split) and the commit.
 _LATE_S = 0.95
+# A renewal takes less than this fraction of the ttl even at the longest supported round trip.
+_LATE_RENEWAL_FRACTION = 1 / 6
 
 
 def margin_s(ttl_s: float) -> float:
@@ -87,6 +90,7 @@ class Lease:
         margin_s: How much earlier the lease expires on this node than for the cluster.
         close_at: When unguarded handlers are cancelled, unless the lease is renewed first.
         close_s: How long they then have to close without being interrupted.
+        closed_early_at: When `EarlyClose` last kept a handler closed. Written by the application's thread.
         force_closed_at: When `Watchdog` last force-closed connections because the lease had expired. Written by its
             threads.
     """
@@ -97,7 +101,7 @@ class Lease:
         self.length_s = 0.0
         self.margin_s = margin_s(0.0)
         self.close_at = self.close_s = math.inf
-        self.force_closed_at = float("-inf")
+        self.closed_early_at = self.force_closed_at = float("-inf")
 
     def valid(self, now: float) -> bool:
         return now < self.deadline
@@ -134,7 +138,12 @@ class _Renewal(msgspec.Struct):
 
 
 class LeaseRenewer:
-    """Creates this node's joins and renewals, and detects when its lease expires."""
+    """
+    Creates this node's joins and renewals, and detects when its lease expires.
+
+    Attributes:
+        is_too_slow: Whether it creates none for now, because of the link to the leader.
+    """
 
     def __init__(
         self,
@@ -147,6 +156,7 @@ class LeaseRenewer:
     ) -> None:
         self.failure: DrmError | None = None
         self.waits_for = ""
+        self.is_too_slow = False
         self.directory = ""
         self._lease = lease
         self._node = node
@@ -161,6 +171,7 @@ class LeaseRenewer:
         self._joins_others = False
         self._passed_at = math.inf  # when another node's renewal was first applied since this node's last one
         self._lag_s = 0.0  # from the last renewal until it was applied
+        self._slow_since = math.inf  # since when the link has been too slow for unguarded handlers
         self._count = 0
         self._fenced_at: float | None = None
         # The recorded time and the ttl of the renewal that the lease is based on.
@@ -182,13 +193,26 @@ class LeaseRenewer:
         if self._renewals:
             self._renewed_at = -math.inf
 
-    def due(self, now: float, state: State, *, up_to_date_at: float, app_responds: bool) -> Command | None:
-        """Return the Join or Renew to propose now, if any. Propose it at once and only once."""
+    def is_late(self, now: float) -> bool:
+        """Return whether the lease was lost, or renewals take unusually long."""
+        return self._fenced_at is not None or self._renewal_s(now) > _LATE_RENEWAL_FRACTION * self._ttl_s
+
+    def due(
+        self, now: float, state: State, *, up_to_date_at: float, app_responds: bool, delay_s: float = 0.0
+    ) -> Command | None:
+        """
+        Return the Join or Renew to propose now, if any. Propose it at once and only once.
+
+        *delay_s* is the current round-trip time to the leader; 0 if unknown.
+        """
         if self._resigned or self.failure is not None or state.settings is None:
             return None
         ttl_ms = state.settings.lease_ttl_ms
         if now - up_to_date_at > ttl_ms / 1000 / 2 or not app_responds:
             return None  # rule 2
+        self.is_too_slow = self._is_too_slow(now, delay_s, now - up_to_date_at, ttl_ms / 1000)
+        if self.is_too_slow:
+            return None
         if self._lease.incarnation == 0:
             return self._join(now, state, ttl_ms)
         if now < min(self._renew_at, self._renewed_at + min(self._ttl_s, ttl_ms / 1000) / _RENEWALS_PER_TTL):
@@ -309,6 +333,24 @@ class LeaseRenewer:
         elif mine:
             steps.append(self._fail(Superseded(f"another process has joined as {self._node}", reason="superseded")))
         return steps
+
+    def _renewal_s(self, now: float) -> float:
+        """Return how long a renewal takes at present."""
+        oldest = next(iter(self._renewals.values()), None)
+        return max(self._lag_s, now - oldest.recorded) if oldest else self._lag_s
+
+    def _is_too_slow(self, now: float, delay_s: float, backlog_s: float, ttl_s: float) -> bool:
+        """
+        Return whether the link to the leader keeps this node's resources closed (rule 2).
+
+        A slow link alone isn't enough; the node must have closed resources too. Each limit is a little below the
+        delay that causes this. After an early close the node waits for another ttl, as guarded handlers still run.
+        """
+        self._slow_since = min(self._slow_since, now) if delay_s > max(ttl_s / 4, 0.8 * _LATE_S) else math.inf
+        if delay_s + backlog_s < 2 / 3 * self._renewal_s(now):
+            return False  # the commit is slow too, so no other node would do better
+        keeps_closing = self._lease.closed_early_at > self._slow_since + ttl_s
+        return keeps_closing or (self._fenced_at is not None and delay_s > ttl_s / 2)
 
     def _run_from(self, recorded: float, ttl_s: float) -> None:
         self._recorded = recorded
