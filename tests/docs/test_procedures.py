@@ -88,6 +88,19 @@ async def test_second_nightly_backup_is_restored_with_higher_tokens():
     assert min(tokens) > max(meanwhile)
 
 
+@pytest.mark.parametrize(("flags", "rest"), [("-c", ""), ("-ec", "echo continued")])
+def test_failed_copy_leaves_no_backup_and_recovers_nothing(flags: str, rest: str):
+    back_up, restore = steps("voters.md", "Backups")
+    asyncio.run(run_and_add("monday", 1))
+    identity = Path("var/c/identity.json").read_text()
+
+    for script in (f'cp() {{ command cp "$@"; return 1; }}\n{back_up}{rest}', f"backup=mistyped\n{restore}"):
+        assert subprocess.run(["sh", flags, script], capture_output=True).returncode
+
+    assert list(Path().glob("backup-*")) == []
+    assert Path("var/c/identity.json").read_text() == identity
+
+
 @on_a_loop
 @pytest.mark.plants_bug
 async def test_diverged_voter_is_replaced(monkeypatch: pytest.MonkeyPatch):

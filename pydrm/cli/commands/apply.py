@@ -24,6 +24,7 @@ import attrs
 from pydrm.cli.client import client_of
 from pydrm.cli.definitions import Definitions, send_definitions
 from pydrm.cli.exits import Exit, Failed
+from pydrm.cli.listing import warn_without_quorum
 from pydrm.cli.options import add_client_options
 from pydrm.cli.output.results import print_json
 from pydrm.client.client import Client
@@ -58,6 +59,10 @@ def run_apply(arguments: argparse.Namespace) -> Exit:
         raise Failed(text, exit=Exit.INVALID) from error
     client = client_of(arguments)
     _check_cluster_name(applicable, client, arguments.config)
+    if arguments.dry_run:
+        warn_without_quorum(client)
+    else:
+        _catch_up(client)
     differences = Differences.find(applicable, client, prune=arguments.prune)
     if not arguments.json:
         _print(differences)
@@ -66,6 +71,8 @@ def run_apply(arguments: argparse.Namespace) -> Exit:
     if arguments.json:
         print_json({**differences.as_json(), "applied": not arguments.dry_run})
     elif arguments.dry_run:
+        if differences.gone:
+            print("the removed resources would lose their checkpoints and undelivered events", file=sys.stderr)
         print("dry run: nothing was changed", file=sys.stderr)
     return Exit.OK
 
@@ -75,6 +82,12 @@ def _check_cluster_name(applicable: Applicable, client: Client, config: str) -> 
     if applicable.cluster not in (None, cluster):
         message = f"{config} is for cluster {applicable.cluster!r}, but the node belongs to {cluster!r}"
         raise Failed(f"{message}; select another node with --admin", exit=Exit.CONFLICT)
+
+
+def _catch_up(client: Client) -> None:
+    """Make *client* use a node that has applied every committed change. Raises Unavailable without quorum."""
+    # There is no such resource, so this changes nothing. But nodes of every version pass it through the Raft log.
+    client.resume(f"{APPLIED}.catch-up")
 
 
 def _print(differences: Differences) -> None:

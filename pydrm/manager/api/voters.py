@@ -63,9 +63,24 @@ class Voters:
         """
         self._reject_identical()
         self._reject_self(name)
+        deadline = self._clock.now() + seconds_of(timeout)
+        if name in self.names():
+            await self._proposer.catch_up(seconds_of(timeout))
+            await self._reject_lost(name, deadline)
+        await self._add(name, deadline - self._clock.now())
+
+    async def _reject_lost(self, name: str, deadline: float) -> None:
+        """Reject a voter that cannot connect because it has lost its data. It needs `replace`."""
+        status = self._running().engine.status()
+        problem = next((one for one in status.problems if one.peer == name and one.if_quorum), None)
+        # The problem outlasts a replacement, until the node has connected to this one.
+        if problem is not None and name in status.voters and not await self._responds(name, deadline):
+            raise ClusterRefused(str(problem), reason="conflict")
+
+    async def _add(self, name: str, timeout: float) -> None:
         await self._change(
             lambda left_s: self._running().engine.add_voter(name, timeout=left_s),
-            seconds_of(timeout),
+            timeout,
             done=lambda voters: name in voters,
         )
 
@@ -128,7 +143,7 @@ class Voters:
             self._reject_unknown(name)
         while True:
             try:
-                await self.add(name, timeout=deadline - self._clock.now())
+                await self._add(name, deadline - self._clock.now())
                 return
             except ClusterRefused as rejected:
                 if rejected.reason != "not-found":

@@ -147,10 +147,31 @@ def test_prune_removes_only_resources_from_an_earlier_apply(config: str, capsys:
         "budget   api.example.com: removed",
         "budget   old: removed",
     ]
+    assert "would lose their checkpoints" in dry.err
     assert "not in the file, kept because `apply` did not add them: 2\n" in dry.err
     assert capsys.readouterr().out == dry.out
     assert manager.kept.keys() == {"r1", "r2", "app", "pydrm.apply"}
     assert manager.budgets.limits == {"raised": {"connections": 4}}
+
+
+def test_a_node_without_quorum_is_not_taken_for_up_to_date(
+    config: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def no_quorum(timeout: float) -> None:
+        raise Unavailable("no quorum")
+
+    stale, current = cluster(), cluster()
+    with served(stale) as first, served(current) as second:
+        assert main(["apply", config, "--admin", first]) == Exit.OK
+        stale.has_majority = False
+        monkeypatch.setattr(stale, "_record", no_quorum)
+
+        assert main(["apply", config, "--dry-run", "--admin", first]) == Exit.OK
+        assert "no quorum: showing the last state" in capsys.readouterr().err
+        assert main(["apply", config, "--admin", first]) == Exit.NO_MAJORITY
+        assert main(["apply", config, "--admin", f"{first},{second}"]) == Exit.OK
+
+    assert current.kept["r1"]["url"] == "ws://127.0.0.1:9000/new"
 
 
 def test_a_configuration_is_not_applied_to_another_cluster(config: str, capsys: pytest.CaptureFixture[str]) -> None:

@@ -56,6 +56,7 @@ def test_with_the_flag_it_prints_what_it_did_and_the_next_steps(
         "",
         "Next:",
         "  1. Empty the data directories of all other nodes, including workers: b, c.",
+        "     Until then, keep them from starting, even at boot: a quorum of old voters would hold the resources too.",
         "  2. Start a. For 2 s it assigns no resources: an old lease may still be valid.",
         "  3. Start the other nodes with their old settings; they follow a.",
         "  4. pydrm nodes add b",

@@ -50,6 +50,16 @@ def test_a_fresh_start_keeps_the_last_files_and_leaves_others_alone(tmp_path: Pa
     assert "because it was replaced" in caplog.text
 
 
+@pytest.mark.parametrize(("obsolete", "name"), [("", "first"), ("it was replaced", "fourth")])
+def test_files_survive_a_host_name_that_changes_and_changes_back(tmp_path: Path, obsolete: str, name: str):
+    use(tmp_path, claim(tmp_path, "first"), obsolete=obsolete)
+    claim(tmp_path, "second", host="other")
+    claim(tmp_path, "third")
+
+    assert len(list(tmp_path.glob("former/journal-*"))) == 1
+    assert claim(tmp_path / "former", "fourth") == name
+
+
 @pytest.mark.parametrize("damage", [b"garbage", None])
 def test_a_crash_during_a_fresh_start_loses_no_file(damage: bytes | None):
     path = Path("/data")

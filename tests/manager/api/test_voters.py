@@ -67,6 +67,28 @@ def test_adding_a_voter_again_changes_nothing(cluster: SimulatedCluster):
     assert voters(cluster, "a") == ["a", "b", "c"]
 
 
+def test_adding_a_voter_that_has_lost_its_data_advises_a_replacement(cluster: SimulatedCluster):
+    cluster.wipe("c")
+    assert ask(cluster, "a", lambda drm: drm.voters.add("c")) == "done"  # as far as a knows, it is only down
+    cluster.start("c")
+    cluster.run(3.0)
+
+    response = ask(cluster, "a", lambda drm: drm.voters.add("c"))
+
+    assert response.startswith("conflict: ")
+    assert response.endswith("pydrm nodes replace c")
+
+
+def test_adding_a_replaced_voter_succeeds_on_a_node_that_has_not_met_it_again(cluster: SimulatedCluster):
+    cluster.wipe("c")
+    cluster.start("c")
+    cluster.run(3.0)
+    cluster.partition(["a", "b", "c"], ["a", "b", "w1"])
+    assert ask(cluster, "a", lambda drm: drm.voters.replace("c")) == "done"
+
+    assert ask(cluster, "w1", lambda drm: drm.voters.add("c")) == "done"
+
+
 def test_a_node_that_does_not_run_gets_no_vote(cluster: SimulatedCluster):
     """The error tells how to start it."""
     response = ask(cluster, "a", lambda drm: drm.voters.add("d"))
