@@ -51,7 +51,15 @@ _CONFIRMATION = bytes((0x93, COMMANDS[ConfirmLog].number))
 _PUBLISH = bytes((0x93, COMMANDS[Publish].number))
 _VOTERS_CHANGES = (bytes((0x93, COMMANDS[AddVoter].number)), bytes((0x93, COMMANDS[RemoveVoter].number)))
 
-_encoder = msgspec.msgpack.Encoder()
+
+def as_base_type(value: object) -> object:
+    """An `enc_hook` for subclasses that `json` accepts and msgspec doesn't, such as `bson.Int64`."""
+    if isinstance(value, (str, int, float)):
+        return json.loads(json.dumps(value))
+    raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
+
+
+_encoder = msgspec.msgpack.Encoder(enc_hook=as_base_type)
 
 
 class _Voter(msgspec.Struct):
@@ -187,7 +195,7 @@ def _decode_command(number: int, raw: msgspec.Raw) -> Command:
 # --- resources -------------------------------------------------------------------------------------------------------
 
 # Sorted, so that equal definitions have equal bytes, regardless of the order of their fields.
-_canonical = msgspec.msgpack.Encoder(order="sorted")
+canonical = msgspec.msgpack.Encoder(enc_hook=as_base_type, order="sorted").encode
 _fields_decoder: msgspec.msgpack.Decoder[dict[str, Any]] = msgspec.msgpack.Decoder(dict[str, Any])
 
 
@@ -198,10 +206,12 @@ def definition_of(resource: Resource, *, topics: tuple[str, ...] = (), group: st
     Raises:
         InvalidResource: The free fields have more than `FIELDS_BYTES_MAX` bytes together.
     """
-    fields = _canonical.encode(dict(resource.fields))
+    fields = canonical(dict(resource.fields))
     if len(fields) > FIELDS_BYTES_MAX:
         raise _too_large(resource.id, resource.fields, len(fields))
-    return Definition(resource.id, resource.kind, fields, resource.weight, resource.overlap, topics=topics, group=group)
+    # `Definition` interns these, which fails for a subclass such as a `StrEnum`.
+    kind, group = str.__str__(resource.kind), str.__str__(group)
+    return Definition(resource.id, kind, fields, resource.weight, resource.overlap, topics=topics, group=group)
 
 
 def check_size(id: str, fields: Mapping[str, Any]) -> None:
@@ -212,7 +222,7 @@ def check_size(id: str, fields: Mapping[str, Any]) -> None:
         InvalidResource: The fields of the resource *id* are too large.
     """
     try:
-        size = len(_canonical.encode(dict(fields)))
+        size = len(canonical(dict(fields)))
     except (TypeError, ValueError, OverflowError, RecursionError, msgspec.EncodeError):
         # Not JSON values; `Resource` has a better message for that.
         return
@@ -222,7 +232,7 @@ def check_size(id: str, fields: Mapping[str, Any]) -> None:
 
 
 def _too_large(id: str, fields: Mapping[str, Any], size: int) -> InvalidResource:
-    largest = max(fields, key=lambda name: len(_canonical.encode(fields[name])))
+    largest = max(fields, key=lambda name: len(canonical(fields[name])))
     message = f"all fields together are {size} bytes, more than {FIELDS_BYTES_MAX}; this is the largest"
     return InvalidResource(message, resource=id, field=largest)
 
@@ -281,6 +291,15 @@ def checkpoint_as_json(value: Any) -> Any:
     if isinstance(value, (list, tuple)):
         return list(map(checkpoint_as_json, value))
     return msgspec.to_builtins([value.code, value.data] if isinstance(value, msgspec.msgpack.Ext) else value)
+
+
+def survives_json(value: object) -> bool:
+    """Return whether a checkpoint is the same after a trip through JSON. One with integer keys or a datetime isn't."""
+    if isinstance(value, dict):
+        return all(isinstance(key, str) and survives_json(item) for key, item in value.items())
+    if isinstance(value, (list, tuple)):
+        return all(map(survives_json, value))
+    return value is None or isinstance(value, (str, int, float))
 
 
 def _key_as_json(key: object) -> object:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import warnings
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from types import TracebackType
@@ -97,5 +98,8 @@ class NodeFactory:
 
 
 def _manager(manager: ResourceManager | None, settings: dict[str, Any]) -> ResourceManager:
+    if manager is not None and settings:
+        message = f"ignoring {', '.join(settings)}, because your manager keeps its own settings"
+        warnings.warn(message, RuntimeWarning, stacklevel=4)
     alone: dict[str, Any] = {"cluster": "test", "node": "a", **settings}
     return manager if manager is not None else ResourceManager(**alone)

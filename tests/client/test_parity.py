@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
@@ -12,9 +12,8 @@ import pytest
 from pydrm import Client, ClusterRefused, ConfigurationError, Hold, InvalidResource, Resource, ResourceManager
 from pydrm.admin import AdminServer
 from pydrm.testing.background import Background
+from tests.client.blocking import Blocking, members
 from tests.waiting import PATIENCE_S, wait_until
-
-PARTS = ("applied", "budgets", "replicas", "settings", "voters", "webhooks")
 
 # The intended differences. Besides, the client is never async, and has its own default for `timeout`.
 MANAGER_ONLY = {
@@ -29,17 +28,6 @@ MANAGER_ONLY = {
 CLIENT_ONLY = {"compare"}
 MANAGER_ONLY_ARGUMENTS = {"publish": "hold"}
 CLIENT_ONLY_ARGUMENTS = {"add": "on_progress", "applied.add": "on_progress", "drain": "on_progress"}
-
-
-def members(api: object, prefix: str = "") -> dict[str, Any]:
-    """Return the public methods of *api* and of its parts, by dotted name."""
-    found = {}
-    for name in dir(api):
-        if name in PARTS:
-            found |= members(getattr(api, name), f"{name}.")
-        elif not name.startswith("_"):
-            found[prefix + name] = getattr(api, name)
-    return found
 
 
 def signature(method: Callable[..., object], without: str | None) -> tuple[object, ...]:
@@ -63,32 +51,6 @@ def test_the_signatures_differ_only_as_intended() -> None:
 
 
 # --- one suite for both ----------------------------------------------------------------------------------------------
-
-
-class Blocking:
-    """Wraps a manager, or a part of it, so that it is called like a client."""
-
-    def __init__(self, wrapped: object) -> None:
-        self._wrapped = wrapped
-
-    def __getattr__(self, name: str) -> Any:
-        member = getattr(self._wrapped, name)
-        if name in PARTS:
-            return Blocking(member)
-
-        def call(*args: object, **kwargs: object) -> object:
-            result = member(*args, **kwargs)
-            if inspect.isasyncgen(result):
-                return iterate(result)
-            return asyncio.run(result) if inspect.iscoroutine(result) else result
-
-        return call
-
-
-def iterate(entries: AsyncIterator[object]) -> Iterator[object]:
-    with asyncio.Runner() as runner:
-        while True:
-            yield runner.run(asyncio.wait_for(anext(entries), PATIENCE_S))
 
 
 @pytest.fixture(scope="module")

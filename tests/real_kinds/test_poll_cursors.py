@@ -266,3 +266,23 @@ async def test_upgrade_logs_nothing_and_only_saves_a_cursor_once(cluster, cursor
     assert feed.asked
     assert len(noted) == saves
     assert not cluster.records
+
+
+@pytest.mark.parametrize("status", [200, 400])
+@with_cluster
+async def test_none_in_params_is_sent_as_null_with_one_warning(cluster, status):
+    feed, position = Feed(), {"params": {"parent": None}, "later": True}
+    feed.status = status
+
+    def register(drm):
+        feed.register(drm)
+        drm.on_message("none")(lambda response: position)
+        drm.on_request("resume")(lambda request: request.hold.resume_from(position))
+
+    drm = await cluster.start_node(register)
+    fields = {"interval": 2} | ({"on_request": "resume"} if status == 400 else {})
+    await feed.poll(drm, f"http://{await cluster.serve_http(feed.respond)}/", "none", fields=fields)
+
+    assert {path for _, path, _ in feed.asked} == {"/?parent=null"}
+    [warning] = cluster.logged("resource.remark")
+    assert 'None in params is sent as "null"' in warning

@@ -30,6 +30,7 @@ from pydrm.cli.output.results import print_json
 from pydrm.client.client import Client
 from pydrm.config.budget_limits import LIMITS, host_in, limits_of
 from pydrm.config.config import Applicable
+from pydrm.core.codec import encoded_bytes
 from pydrm.core.commands.budgets import SetBudget
 from pydrm.core.state.records.resource import FIELDS_BYTES_MAX, Resource
 from pydrm.errors import ConfigurationError
@@ -149,7 +150,8 @@ class Differences:
         differing = client.compare(applicable.resources)
         rows = client.budgets.list()
         listed = {resource.id for resource in applicable.resources}
-        others = [row for row in client.resources() if row["id"] not in listed | {APPLIED}] if prune else []
+        known = listed | {APPLIED}
+        others = [row for row in client.resources() if row["id"] not in known] if prune else []
         source = client.get(APPLIED)
         earlier = listed_in(source)
         configured = set(client.applied.configured())
@@ -224,7 +226,16 @@ def _update_source(client: Client, **fields: Any) -> None:
     """Set *fields* in the definition of the source `APPLIED`, and keep its other fields. None removes a field."""
     source = client.get(APPLIED)
     fields = {**(source.fields if source is not None else {}), **fields}
-    client.add(Resource(APPLIED, kind=APPLIED_KIND, **{name: one for name, one in fields.items() if one is not None}))
+    fields = {name: one for name, one in fields.items() if one is not None}
+    # These records only serve pruning, so a lack of room must not keep the file from being applied.
+    excess = encoded_bytes(fields) - FIELDS_BYTES_MAX
+    while excess > 0 and fields.get("unfinished"):
+        excess -= encoded_bytes(fields["unfinished"].pop())
+    if excess > 0:
+        print("warning: too many budgets to record them all; --prune will not remove the rest", file=sys.stderr)
+    while excess > 0 and fields.get("budgets"):
+        excess -= sum(map(encoded_bytes, fields["budgets"].popitem()))
+    client.add(Resource(APPLIED, kind=APPLIED_KIND, **fields))
 
 
 def _unfinished_in(source: Resource | None) -> Sequence[object]:

@@ -25,6 +25,7 @@ from typing import Any, Literal, cast
 
 import attrs
 
+from pydrm.core.codec import canonical
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.handlers.fields.reader import COMMON_FIELDS, FieldReader, InvalidField, Read
 from pydrm.handlers.fields.template import FIELD_PREFIX, TemplateError, fields_in
@@ -34,7 +35,7 @@ from pydrm.kinds.http_stream import HttpStream
 from pydrm.kinds.redis import RedisPubsub, RedisStream
 from pydrm.kinds.webhook import Webhook
 from pydrm.kinds.websocket import Websocket
-from pydrm.text.parsing import whole
+from pydrm.text.parsing import duration_s, whole
 
 _KINDS: tuple[type[DescribedResource], ...] = (Websocket, HttpPoll, RedisStream, RedisPubsub, Webhook, HttpStream)
 
@@ -136,6 +137,11 @@ class FieldTable:
                 values[field.attribute or name] = field.read(value, {})
         return values
 
+    def invalid(self, resource: Resource) -> list[str]:
+        """Return the names of the options of *resource* that are ignored because of their values."""
+        names = (name for name in resource.fields if name in self.lenient and _is_option(resource, name))
+        return [name for name in names if self.rows[name].problem(resource, name)]
+
     def warning(self, resource: Resource, *more: str) -> str:
         """Describe the fields of *resource* that are ignored, followed by *more*. Return "" if there are none."""
         return "; ".join([*self._ignored(resource), *more])
@@ -176,6 +182,21 @@ def is_in_template(resource: Resource, name: str) -> bool:
         for field, value in resource.fields.items()
         if field in templates and has_field(resource.kind, field)
     )
+
+
+def changed_fields(stored: Resource, wanted: Resource) -> list[str]:
+    """Return the names of the fields that differ between *stored* and *wanted*, or exist in only one of them."""
+    old, new = stored.to_dict(), wanted.to_dict()
+
+    def is_same(name: str, value: Json) -> bool:
+        if name not in number_fields():
+            # 1, 1.0 and True are equal in Python, but not in a URL or a message.
+            return canonical(old[name]) == canonical(value)
+        # `add` stores "5m" as 300.
+        seconds = duration_s(value) if isinstance(value, str) and has_field(wanted.kind, name) else None
+        return old[name] == value or (seconds is not None and old[name] == seconds)
+
+    return sorted(name for name in {**old, **new} if name not in old or name not in new or not is_same(name, new[name]))
 
 
 def _value(resource: Resource, name: str) -> Json:

@@ -127,7 +127,8 @@ class Failures:
         if start is None:
             return False
         logger.warning(
-            "returning to the start of the list from page %d: %s",
+            "returning to the start of the list from page %d: %s. If this is a feed whose cursors stay valid, return "
+            '"keep": True from next_request',
             position.page + 1,
             self._hold.redact(why),
             extra=event("poll.restarted", log_fields(self._hold)),

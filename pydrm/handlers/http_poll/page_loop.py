@@ -103,7 +103,8 @@ class PageLoop:
 
     def _advance(self, next_page: PollPosition, *, changed: bool) -> None:
         current = self._progress.position
-        if current.failures and current.page:
+        is_new_cursor = not next_page.page and next_page.target != current.target
+        if current.failures and (current.page or is_new_cursor):
             # The page that failed has succeeded, and a long list may meet another error before its end.
             self._hold._attempts.worked((Scope.ATTEMPT,))
             next_page = replace(next_page, failed_s=0.0)

@@ -4,7 +4,8 @@
     Rule 1.  Pages are requested conditionally, by the rules of `PageCache`. A URL that is polled repeatedly is only
              subject to its rule 4, which finds the second page of a list that had exactly one full page.
     Rule 2.  If a later page is rejected or keeps failing, its cursor may have expired or the list may have shrunk. The
-             poll returns to the first page, which for a feed is its last `later` position. That is never given up.
+             poll returns to the first page, which for a feed is its last position with `later` or `keep`. That is
+             never given up.
     Rule 3.  With `trust_first_page`, an unchanged first page ends the poll, unless the last pass was incomplete.
 """
 
@@ -110,10 +111,12 @@ class Pagination:
     def page_reported(self, page: Page, step: Step, follow: Following | None) -> Reported:
         """Record *page*, and return where the poll stands. *follow* is the result of `next_request`, if any."""
         before, changed = page.before, page.changed
-        target, is_later = follow or (None, False)
+        target, is_later, is_kept = follow or (None, False, False)
         # A feed that has caught up may name its current cursor, which is not worth requesting again at once.
         has_caught_up = target == before.target and not changed
         next = None if is_later or has_caught_up else target
+        if is_kept and next is not None:
+            return Reported(page.after.at(next), changed, next)
         is_partial = self._plan.trust_first_page and (_is_pass_partial(before) or not page.is_complete)
         after = replace(page.after, partial=is_partial)
         if before.is_in_list or next is not None:

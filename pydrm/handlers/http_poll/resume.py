@@ -14,7 +14,9 @@ cursor that was kept by mistake, but can't restore one that was discarded.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from shlex import quote
+from weakref import WeakSet
 
 from msgspec.structs import replace
 
@@ -25,6 +27,8 @@ from pydrm.handlers.http_poll.schedule import SLEW, due_after_s, phase_after_s
 from pydrm.system.log import event, get_logger
 
 logger = get_logger("pydrm.handlers.http_poll.poller")
+
+_warned: WeakSet[Hold] = WeakSet()
 
 
 def saved_position(plan: PollPlan, hold: Hold, now_s: float, *, claims: bool) -> PollPosition:
@@ -49,6 +53,18 @@ def saved_position(plan: PollPlan, hold: Hold, now_s: float, *, claims: bool) ->
     elif not claims and saved.due_s < now_s:
         saved = replace(saved, due_s=phase_after_s(plan.id, plan.interval_s, now_s), wait_s=plan.interval_s)
     return saved.paginated() if plan.next_request else saved
+
+
+def warn_about_none(returned: object, hold: Hold) -> None:
+    """Warn if a valid result of `next_request` has None in its params. It is still sent, because it may be a filter."""
+    if isinstance(returned, Mapping) and None in returned.get("params", {}).values() and hold not in _warned:
+        _warned.add(hold)
+        logger.warning(
+            'None in params is sent as "null"; if you mean that, pass the string. If it is a missing cursor, the feed '
+            'may skip or repeat items: use {"later": True} instead, and run: pydrm checkpoint %s --clear',
+            quote(hold.resource.id),
+            extra=event("resource.remark", log_fields(hold)),
+        )
 
 
 def _warn_about_changes(saved: PollPosition, plan: PollPlan, hold: Hold) -> None:

@@ -167,7 +167,8 @@ def _topics(value: Json, values: Values) -> tuple[str, ...]:
         problem = pattern_problem(pattern) if isinstance(pattern, str) else "must be a string"
         if problem:
             raise InvalidField(f"{pattern!r} {problem}")
-    return tuple(dict.fromkeys(map(str, patterns)))
+    # Not `str`, which returns the name of an enum's member.
+    return tuple(dict.fromkeys(map(str.__str__, patterns)))
 
 
 def _secrets(value: Json, values: Values) -> tuple[str, ...]:

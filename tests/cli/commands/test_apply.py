@@ -14,7 +14,9 @@ from pydrm import Client, Unavailable
 from pydrm.cli.exits import Exit
 from pydrm.cli.main import main
 from pydrm.client.failover import Nodes
+from pydrm.core.codec import encoded_bytes
 from pydrm.core.state.records.resource import Resource
+from pydrm.handlers.fields.table import changed_fields
 from tests.admin.fake_manager import FakeManager
 from tests.cli.served import served
 
@@ -240,3 +242,38 @@ def test_budget_is_still_pruned_after_a_failed_change(config: str, monkeypatch: 
     assert "api.example.com" not in manager.budgets.limits
     assert recorded == {"api.example.com": {"connections": 7}}
     assert set(manager.kept["pydrm.apply"].fields) == {"budgets", "listed"}
+
+
+@pytest.mark.parametrize(
+    ("kind", "name", "stored", "wanted", "differs"),
+    [
+        ("http_poll", "interval", 300, "5m", False),
+        ("http_poll", "interval", 300.0, 300, False),
+        ("http_poll", "interval", 300, "6m", True),
+        ("http_poll", "timeout", None, "off", True),
+        ("http_poll", "limit", 10.0, 10, True),
+        ("websocket", "interval", 60, "1m", True),
+        ("websocket", "subscribe", {"snapshot": 1}, {"snapshot": True}, True),
+        ("websocket", "subscribe", {"a": 1, "b": 2}, {"b": 2, "a": 1}, False),
+    ],
+)
+def test_fields_are_compared_by_their_effect(kind: str, name: str, stored: Any, wanted: Any, differs: bool) -> None:
+    old, new = (Resource("r1", kind=kind, **{name: value}) for value in (stored, wanted))
+
+    assert changed_fields(old, new) == ([name] if differs else [])
+
+
+def test_budgets_are_set_even_if_they_cannot_all_be_recorded(
+    config: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("pydrm.cli.commands.apply.FIELDS_BYTES_MAX", 200)
+    manager, groups = FakeManager(), [f"customer-{number}" for number in range(12)]
+    with served(manager) as url:
+        for limit in (1, 2):
+            Path(config).write_text("".join(f"[pydrm.budgets.{group}]\nconnections = {limit}\n" for group in groups))
+
+            assert main(["apply", config, "--admin", url]) == Exit.OK
+
+            assert all(manager.budgets.limits[group] == {"connections": limit} for group in groups)
+            assert 170 < encoded_bytes(dict(manager.kept["pydrm.apply"].fields)) <= 200
+            assert "too many budgets" in capsys.readouterr().err

@@ -40,7 +40,7 @@ def saved_by_0_9_1(link: str) -> str:
 @pytest.mark.parametrize("server", SERVERS)
 @pytest.mark.parametrize(("link", "path"), LINKS)
 def test_saved_link_follows_the_definition(link, path, server):
-    target, _ = following(link, OLD)
+    target, *_ = following(link, OLD)
 
     assert url_of(target, f"{server}/bob/orders?key=new") == server + path
     assert "old" not in target.lower()
@@ -48,10 +48,10 @@ def test_saved_link_follows_the_definition(link, path, server):
 
 @pytest.mark.parametrize(("link", "path"), LINKS)
 def test_saved_link_is_requested_as_returned_while_the_definition_stays(link, path):
-    target, _ = following(link, OLD)
+    target, *_ = following(link, OLD)
 
     assert url_of(target, OLD) == "https://old.example" + path.replace("bob", "ann")
-    assert following(link, OLD, target) == (target, False)
+    assert following(link, OLD, target) == (target, False, False)
 
 
 @pytest.mark.parametrize("server", SERVERS)
@@ -75,7 +75,7 @@ def test_links_of_an_older_node_lead_to_the_current_server(link, server):
     ],
 )
 def test_path_of_the_definition_is_recognized_as_it_is_sent(base, link, changed):
-    target, _ = following(link, base)
+    target, *_ = following(link, base)
 
     assert url_of(target, "https://x.example/bob") == changed
 

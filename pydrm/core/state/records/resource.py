@@ -195,9 +195,3 @@ def _json(value: Any, shown: str, name: str, depth: int = 0) -> Json:
         raise InvalidResource(message, resource=shown, field=name)
     hint = "; write it in quotes" if type(value).__name__ in ("date", "datetime", "time") else ""
     raise InvalidResource(f"must be a JSON value, not {type(value).__name__}{hint}", resource=shown, field=name)
-
-
-def changed_fields(before: Resource, after: Resource) -> list[str]:
-    """Return the names of the fields that differ between *before* and *after*, or exist in only one of them."""
-    old, new = before.to_dict(), after.to_dict()
-    return sorted(name for name in {**old, **new} if name not in old or name not in new or old[name] != new[name])

@@ -1,0 +1,86 @@
+"""The test doubles warn about exactly those calls that a node rejects."""
+
+import asyncio
+import warnings
+
+import pytest
+from aiohttp import web
+
+from pydrm import ConfigurationError, Permanent, Resource
+from pydrm.handlers.custom import kind_of
+from pydrm.system.clock import SystemClock
+from pydrm.testing.held import Held
+from pydrm.testing.recorded import RecordedHold, recorded_message
+from tests.real_kinds.cluster import with_cluster
+
+CALLS = {
+    "a valid event": lambda message: message.publish("orders", {}, event_id="e1"),
+    "a numeric id": lambda message: message.publish("orders", {}, event_id=41),
+    "an invalid topic": lambda message: message.publish("new orders", {}),
+    "an invalid payload": lambda message: message.publish("orders", {1, 2}),
+    "reply": lambda message: message.reply("thanks"),
+    "state": lambda message: message.state,
+    "reconnect": lambda message: message.reconnect(),
+    "fail": lambda message: message.fail(Permanent("revoked")),
+}
+
+
+async def rejected_calls(message):
+    rejected = []
+    for name, call in CALLS.items():
+        try:
+            if asyncio.iscoroutine(result := call(message)):
+                await result
+        except (AttributeError, ConfigurationError, Permanent) as error:
+            rejected.append((name, type(error)))
+    return rejected
+
+
+async def respond(request):
+    if "Upgrade" not in request.headers:
+        return web.Response(text="data: 1\n\n", content_type="text/event-stream")
+    await (socket := web.WebSocketResponse()).prepare(request)
+    await socket.send_str("1")
+    async for _ in socket:
+        pass
+    return socket
+
+
+@pytest.mark.parametrize(
+    ("kind", "scheme", "fields"),
+    [
+        ("websocket", "ws", {"on_message": "try_all"}),
+        ("http_stream", "http", {"on_message": "try_all"}),
+        ("http_poll", "http", {"on_change": "try_all", "interval": 60}),
+    ],
+)
+@with_cluster
+async def test_message_warns_where_a_node_raises(cluster, kind, scheme, fields):
+    on_a_node = []
+
+    async def try_all(message):
+        on_a_node.append(await rejected_calls(message))
+
+    resource = Resource("r1", kind=kind, url=f"{scheme}://{await cluster.serve_http(respond)}/", **fields)
+    drm = await cluster.start_node(lambda drm: drm.on_message(try_all))
+    await drm.add(resource)
+    await asyncio.sleep(2)
+
+    with warnings.catch_warnings(action="error", category=RuntimeWarning):
+        assert await rejected_calls(recorded_message("1", RecordedHold(resource))) == on_a_node[0]
+
+
+def test_handler_can_publish_in_a_conformance_check():
+    async def handler(hold):
+        asyncio.get_running_loop().call_soon((has_yielded := asyncio.Event()).set)
+        await hold.publish("orders", {})
+        assert has_yielded.is_set()
+        hold.ready()
+        await asyncio.Event().wait()
+
+    async def scenario():
+        held = Held(kind_of("mine", handler, clock=SystemClock(), random=None), Resource("r1", kind="mine"))
+        await held.until_open()
+        await held.release()
+
+    asyncio.run(scenario())
