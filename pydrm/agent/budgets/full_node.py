@@ -41,7 +41,7 @@ def fails_beside_full_node(node: LocalNode, assignment: Assignment) -> bool:
     limit, failing = state.per_node.get(assignment.group), state.failing.get(assignment.resource)
     if limit is None or failing is None or node.clock.wall() - failing.since_ms / 1000 < _LASTING_S:
         return False
-    others = (name for name in list(state.nodes) if name != node.name)
+    others = (name for name in dict(state.nodes) if name != node.name)
     return any(state.index.permits_at.get((assignment.group, name), 0) >= limit for name in others)
 
 

@@ -6,7 +6,8 @@ A check must not harm a resource whose old value still works:
     Rule 1.  Resources share the reads of a file, because thousands may use the same one. Managers with different
              secret policies don't, because a symlink may come to name a file that only one of them may read.
     Rule 2.  A file that is missing, empty, forbidden or slow counts as unchanged.
-    Rule 3.  Checks have their own thread, so a hanging file system doesn't keep other resources from opening.
+    Rule 3.  Checks have their own threads, so a hanging file system doesn't keep other resources from opening.
+             A file takes at most one, so a few slow files don't delay the others.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from pydrm.system.threads import Pool
 FRESH_S = 5.0
 PATIENCE_S = 1.0
 
-_thread = Pool(1, "pydrm secret files")
+_threads = Pool(32, "pydrm secret files")
 _files: WeakValueDictionary[tuple[int, int, str], _File] = WeakValueDictionary()
 
 
@@ -68,7 +69,7 @@ class _File:
         now, read = self._loop.time(), self._read
         if read is None or (read.done() and now >= self._began + FRESH_S):
             context = contextvars.copy_context()  # `read_reference` applies the policy of the current hold
-            read = self._loop.run_in_executor(_thread, context.run, _read_or_empty, self._reference)
+            read = self._loop.run_in_executor(_threads, context.run, _read_or_empty, self._reference)
             self._read, self._began = read, now
         if not read.done() and (left_s := self._began + PATIENCE_S - now) > 0:
             await asyncio.wait([read], timeout=left_s)

@@ -60,7 +60,7 @@ def flapping(state: State) -> tuple[str, ...]:
 
 
 def _avoided_or_cordoned(state: State) -> tuple[str, ...]:
-    return (*avoided(state), *state.cordons) if state.cordons else avoided(state)
+    return (*avoided(state), *dict(state.cordons)) if state.cordons else avoided(state)
 
 
 def silent(state: State) -> list[str]:

@@ -118,7 +118,7 @@ class CapabilitiesTable(Table[str, Capabilities]):
         known = self._lacking
         names = known.get(needs)
         if names is None:
-            names = known[needs] = tuple([name for name in sorted(self) if self.lacks(name, needs)])
+            names = known[needs] = tuple([name for name in sorted(dict(self)) if self.lacks(name, needs)])
         return names
 
     def lacks(self, name: str, needs: Requirements) -> str:

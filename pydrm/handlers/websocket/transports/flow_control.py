@@ -31,7 +31,8 @@ class FlowControl(asyncio.BaseProtocol):
     A subclass parses the data. Each transport event wakes all waiting tasks, which then recheck their condition.
 
     Attributes:
-        other_frames: The subclass adds each frame that puts no message into the queue.
+        other_frames: The subclass adds each frame that neither begins nor ends a message for the queue. Some servers
+            end every message with an empty frame, which is no flood.
         unparsed: The rest of a read while it is held back, which may be empty. It can outlast the connection.
     """
 
