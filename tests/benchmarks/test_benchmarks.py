@@ -10,7 +10,7 @@ import pytest
 
 pytestmark = [pytest.mark.slow, pytest.mark.linux]
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 SCRIPTS = {path.stem for path in ROOT.glob("benchmarks/*.py")}
 PACKAGES = {path.parent.name for path in ROOT.glob("benchmarks/*/__main__.py")}
 

@@ -16,7 +16,7 @@ from pydrm import Client
 from tests.example_logs.checked import without_warnings
 from tests.waiting import PATIENCE_S
 
-EXAMPLES = Path(__file__).parents[1] / "examples"
+EXAMPLES = Path(__file__).parents[2] / "examples"
 
 
 def test_the_index_links_every_example() -> None:

@@ -22,7 +22,7 @@ EXAMPLES = ROOT / "examples"
 
 def test_every_example_is_checked():
     """A test passes an example's name to `without_warnings`, directly or through a helper of test_examples.py."""
-    files = [*ROOT.glob("tests/test_example*.py"), *ROOT.glob("tests/acceptance/test_*.py")]
+    files = [*ROOT.glob("tests/examples/test_*.py"), *ROOT.glob("tests/acceptance/test_*.py")]
     code = "".join(file.read_text() for file in files)
     calls = re.findall(r"\b(?:without_warnings|printed|printed_while)\((.*)", code)
     checked = set(re.findall(r'"([\w.]+)"', "".join(calls)))

@@ -24,7 +24,7 @@ from tests.libraries import client_library
 from tests.servers import mosquitto, postgres
 from tests.waiting import PATIENCE_S, until
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[2]
 
 
 def printed(example: str, *arguments: str, expected: Collection[str] = ()) -> list[str]:
