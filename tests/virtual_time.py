@@ -168,6 +168,8 @@ class _Turn:
 
 
 class _Loop(asyncio.SelectorEventLoop):
+    is_virtual = True
+
     def run_in_executor(self, executor, function, *arguments):
         """Call *function* at once. pydrm uses this for files, and switching threads costs more."""
         threads.attempt(future := Future(), partial(function, *arguments))()

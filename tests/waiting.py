@@ -1,22 +1,38 @@
 """
 Wait helpers for tests with real servers, processes and threads. Their timeouts are long enough that only a hang hits
 them.
+
+A test that waits for a passing state misses it on a busy machine. With `PYDRM_LATE=SECONDS`, the helpers poll only at
+that interval, so such a test fails on any machine.
 """
 
 from __future__ import annotations
 
 import asyncio
 import gc
+import os
 import threading
 import time
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-__all__ = ["PATIENCE_S", "SteadyClock", "SteadyLoop", "assert_cancellable", "collect_garbage", "until", "wait_until"]
+__all__ = [
+    "LATE_S",
+    "PATIENCE_S",
+    "SteadyClock",
+    "SteadyLoop",
+    "assert_cancellable",
+    "collect_garbage",
+    "poll_interval",
+    "until",
+    "wait_until",
+]
 
 # A busy machine may be twenty times slower than a quiet one. This is less than `timeout` in setup.cfg, so a wait
 # fails with its own message before pytest ends the test.
 PATIENCE_S = 100.0
+
+LATE_S = float(os.environ.get("PYDRM_LATE") or 0)
 
 
 class SteadyClock:
@@ -50,15 +66,21 @@ class SteadyLoop(asyncio.SelectorEventLoop):
         return self.clock.now()
 
 
-async def until(condition: Callable[[], object]) -> None:
+async def until(condition: Callable[[], object], problem: Callable[[], str] = str) -> None:
     """
-    Poll every 2 ms at first and less often later, because five tests wait in parallel and each poll costs CPU time.
+    Wait until *condition* is true; *problem* describes why it is not.
+
+    Polls every 2 ms at first and less often later, because five tests wait in parallel and each poll costs CPU time.
     """
     began_s = time.monotonic()
-    async with asyncio.timeout(PATIENCE_S):
-        while not condition():
-            waited_s = time.monotonic() - began_s
-            await asyncio.sleep(min(max(waited_s / 50, 0.002), 0.05))
+    try:
+        async with asyncio.timeout(PATIENCE_S):
+            while not condition():
+                waited_s = time.monotonic() - began_s
+                await asyncio.sleep(poll_interval(min(max(waited_s / 50, 0.002), 0.05)))
+    except TimeoutError as error:
+        error.add_note(problem())
+        raise
 
 
 def wait_until(condition: Callable[[], object], problem: Callable[[], str] = str) -> None:
@@ -66,7 +88,13 @@ def wait_until(condition: Callable[[], object], problem: Callable[[], str] = str
     deadline_s = time.monotonic() + PATIENCE_S
     while not condition():
         assert time.monotonic() < deadline_s, problem()
-        time.sleep(0.02)
+        time.sleep(poll_interval(0.02))
+
+
+def poll_interval(usual_s: float) -> float:
+    """Return how long a wait sleeps between two polls. In virtual time, a busy machine cannot make it late."""
+    is_virtual = getattr(asyncio._get_running_loop(), "is_virtual", False)
+    return usual_s if is_virtual else max(usual_s, LATE_S)
 
 
 def collect_garbage() -> None:

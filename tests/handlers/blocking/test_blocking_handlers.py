@@ -14,9 +14,8 @@ import pytest
 from pydrm import BlockingHold, Fenced, Permanent, Temporary
 from pydrm.core.codec import decode_checkpoint
 from pydrm.core.state.records.assignments import Condition
-from pydrm.testing.held import until
 from tests.handlers.blocking.holds import held
-from tests.waiting import PATIENCE_S
+from tests.waiting import PATIENCE_S, until
 
 TENANT: contextvars.ContextVar[str] = contextvars.ContextVar("tenant")
 

@@ -12,8 +12,8 @@ import pytest
 
 from pydrm import BlockingHold, Hold
 from pydrm.handlers.blocking.hold import _warn_of_hidden_member
-from pydrm.testing.held import until
 from tests.handlers.blocking.holds import held
+from tests.waiting import until
 
 ATTRIBUTES = re.findall(r"^ {4}(\w+): ", inspect.getdoc(Hold).partition("Attributes:")[2], re.MULTILINE)
 DOCUMENTED = ATTRIBUTES + [

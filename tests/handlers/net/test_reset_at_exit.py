@@ -21,8 +21,9 @@ from pydrm.handlers.redis.connection import GuardedConnection
 from pydrm.handlers.redis.server import RedisAddress
 from pydrm.handlers.websocket.kind import WebsocketKind
 from pydrm.testing import held as held_module
-from pydrm.testing.held import Held, until
+from pydrm.testing.held import Held
 from tests.handlers.net.deaf_server import Deaf, RunScenario
+from tests.waiting import until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="fast takeover needs Linux")
 
