@@ -40,5 +40,5 @@ def print_new_cluster(arguments: argparse.Namespace, founded: Founded) -> Exit:
     print("It assigns resources after one lease_ttl. New replicas join automatically.")
     if founded.unreachable:
         names = ", ".join(founded.unreachable)
-        print(one_line(f"Delete these replicas, or stop them and delete their data directories: {names}"))
+        print(one_line(f"Delete these replicas, or stop them and move their data directories aside: {names}"))
     return Exit.OK

@@ -115,7 +115,11 @@ def plan_recovery(probed: ProbeResults) -> tuple[ClusterSpec, str, list[str]]:
     if not probed.cluster_ids and probed.silent:
         raise _rejection(f"no replica that responds has the state of a cluster; {', '.join(probed.silent)} may have it")
     if not probed.cluster_ids:
-        raise _rejection("no replica has the state of a cluster. To form an empty one: pydrm init --replicas N")
+        raise _rejection(
+            "no replica has the state of a cluster. Check `discover` and the volumes. If the host names have changed, "
+            "stop the replicas, restore the names, and replace each data directory with its folder `former`. To form "
+            "an empty cluster instead: pydrm init --replicas N"
+        )
     (former,) = probed.cluster_ids
     survivors = probed.members(former)
     names = {one.node for one in survivors.values()}
@@ -207,7 +211,8 @@ def _warning(former: str, chosen: str, unreachable: Sequence[str]) -> str:
     return (
         f"nothing was changed. A recovery replaces cluster {former} with a new one that has the data of {chosen}, and "
         "cannot be undone. Changes that this replica has not received are lost, and the other survivors exit. "
-        "First delete these unreachable replicas, or stop them and delete their data directories, because they could "
+        "Check the network: replicas that are only cut off may still have quorum. First delete these unreachable "
+        "replicas, or stop them and move their data directories aside, because they could "
         f"hold the same resources: {', '.join(unreachable) or 'none'}. Then run: pydrm recover --force-new-cluster"
     )
 

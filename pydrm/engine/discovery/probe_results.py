@@ -69,7 +69,10 @@ class ProbeResults(msgspec.Struct, frozen=True):
         if duplicates := [
             one.address for one in found if one.replica_id == me.replica_id and one.address != me.address
         ]:
-            return f"the replica at {duplicates[0]} runs on a copy of its data directory. Delete all copies but one"
+            return (
+                f"the replica at {duplicates[0]} runs on a copy of its data directory, or on the original. Stop the "
+                "copy, and move its directory aside"
+            )
         if any(one.has_promised for one in found):
             return "an init or a recover is in progress"
         if me.cluster_id not in self.cluster_ids:
@@ -92,6 +95,7 @@ class ProbeResults(msgspec.Struct, frozen=True):
             return ""
         named = " and ".join(f"{id} (at {min(self.members(id))})" for id in ids)
         return (
-            f"there are several clusters of this name, which may hold the same resources: {named}. Keep one, and "
-            "delete all replicas of the others"
+            f"there are several clusters of this name, which may hold the same resources: {named}. If `discover` "
+            "leads to another environment, correct it. Otherwise keep one: stop all replicas of the others, and move "
+            "their data directories aside"
         )

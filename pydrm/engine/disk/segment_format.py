@@ -42,7 +42,7 @@ class JournalDamaged(ConfigurationError):
     def __init__(self, path: Path, offset: int, what: str) -> None:
         super().__init__(
             f"{path} is damaged at offset {offset}: {what}. Do not delete it, and do not restore an old copy: the "
-            "node would forget how it voted. If the other voters have a majority, empty the whole data directory, "
+            "node would forget how it voted. If the other voters have a majority, move the whole data directory aside, "
             "start the node, and run on another node: pydrm nodes replace NAME",
             field="data_dir",
         )

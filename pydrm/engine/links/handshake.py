@@ -56,7 +56,10 @@ def _mismatch(mine: Hello, theirs: Hello) -> str:
     if theirs.cluster_id and mine.cluster_id and theirs.cluster_id != mine.cluster_id:
         remedy = "stop all nodes of the other"
         if not mine.voters_wanted:
-            remedy += ", empty their data directories, and start them with the peers of the cluster that you keep"
+            remedy += (
+                ". Unless they belong to a drill or another environment, move their data directories aside, and start "
+                "them with the peers of the cluster that you keep"
+            )
         return (
             f"it was formed as {theirs.cluster_id}, this node as {mine.cluster_id}: another cluster of the same name. "
             f"Both may hold the same resources. Keep one: {remedy}"
@@ -116,7 +119,10 @@ def _lost_state(mine: Hello, theirs: Hello) -> Problem | None:
 def _old_incarnation(theirs: Hello, newest_boot: tuple[int, str] | None) -> Problem | None:
     if newest_boot is None or (theirs.boot, theirs.nonce) == newest_boot or theirs.boot > newest_boot[0]:
         return None
-    return Problem(f"it is an old incarnation of {theirs.node} (boot {theirs.boot}; already saw boot {newest_boot[0]})")
+    return Problem(
+        f"it is an old incarnation of {theirs.node} (boot {theirs.boot}; already saw boot {newest_boot[0]}). If a copy "
+        "of the cluster was started, as for a drill or staging, stop it, and restart all nodes if this continues"
+    )
 
 
 def formation(mine: Hello, hellos: Mapping[str, Hello]) -> Formation | None:

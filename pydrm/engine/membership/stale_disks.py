@@ -43,6 +43,8 @@ from pydrm.engine.raft.raft import Raft
 from pydrm.errors import DiskFailed
 
 _CONFIRM_RETRY_S = 2.0
+# A copy has the names and ids of the original and dials its voters, so the node that a message names may be healthy.
+_MAY_BE_A_COPY = "First check whether a copy of the cluster runs, as for a drill or staging: if so, only stop that"
 
 
 class StaleDisks:
@@ -106,7 +108,7 @@ class StaleDisks:
             return Problem(f"{name} runs on an old copy of its data directory, and has to start afresh")
         cause = (
             f"{name} runs on an old copy of its data directory: its log ends at entry {theirs.log_end}, and {name} had "
-            f"entry {confirmed}. With its vote, acknowledged data could be lost"
+            f"entry {confirmed}. With its vote, acknowledged data could be lost. {_MAY_BE_A_COPY}"
         )
         if len(settings.voters) > 1:
             remedy = f"stop {name}, empty its directory, start it, and run on one of them: pydrm nodes replace {name}"
@@ -192,7 +194,7 @@ def diverged(node: str, error: LogDiverged) -> DiskFailed:
     """Return the exception that stops *node* after *error*, which Raft rules out unless a voter loses data."""
     return DiskFailed(
         f"{error}: the current quorum lacks entries that this node has acknowledged. One of them was probably "
-        f"started from an old copy of its data directory. To keep their data, stop {node}, empty its directory, "
-        f"start it, and run: pydrm nodes replace {node}. To keep the data of {node}, stop all nodes, and "
-        "run there: pydrm recover --force-new-cluster DATA_DIR"
+        f"started from an old copy of its data directory. {_MAY_BE_A_COPY}. To keep their data, stop {node}, empty its "
+        f"directory, start it, and run: pydrm nodes replace {node}. To keep the data of {node}, "
+        "stop all nodes, and run there: pydrm recover --force-new-cluster DATA_DIR"
     )

@@ -55,12 +55,12 @@ def test_with_the_flag_it_prints_what_it_did_and_the_next_steps(
         "voters      a; no longer voters: b, c",
         "",
         "Next:",
-        "  1. Empty the data directories of all other nodes, including workers: b, c.",
-        "     Until then, keep them from starting, even at boot: a quorum of old voters would hold the resources too.",
+        "  1. Stop all other nodes, and keep them from starting, even at boot: b, c.",
+        "     If a quorum of old voters runs, now or later, both clusters hold every resource.",
         "  2. Start a. For 2 s it assigns no resources: an old lease may still be valid.",
-        "  3. Start the other nodes with their old settings; they follow a.",
-        "  4. pydrm nodes add b",
-        "  5. pydrm nodes add c",
+        "  3. Bring the others back one at a time: move the data directory aside, then start with the old settings.",
+        "  4. When b has joined, run on a: pydrm nodes add b",
+        "  5. When c has joined, run on a: pydrm nodes add c",
     ]
 
 

@@ -81,7 +81,8 @@ def test_compatible_node_is_accepted(mine: Hello, theirs: Hello):
             formed("a"),
             formed("b", cluster_id="orders-2"),
             "it was formed as orders-2, this node as orders-1: another cluster of the same name. Both may hold the "
-            "same resources. Keep one: stop all nodes of the other, empty their data directories, and start them with "
+            "same resources. Keep one: stop all nodes of the other. Unless they belong to a drill or another "
+            "environment, move their data directories aside, and start them with "
             "the peers of the cluster that you keep",
         ),
         (A, hello("b", voters=("a", "b")), "it lists the peers a, b, this node a, b, c"),
@@ -149,7 +150,9 @@ def test_newer_of_two_processes_of_a_node_wins(boot: int, nonce: str, wanted: bo
     """A connection from an old process must not displace its successor's."""
     reason = rejection_reason(A, hello("b", boot=boot, nonce=nonce), (3, "nonce-b"))
 
-    assert reason == ("" if wanted else f"it is an old incarnation of b (boot {boot}; already saw boot 3)")
+    assert reason.partition(". ")[0] == (
+        "" if wanted else f"it is an old incarnation of b (boot {boot}; already saw boot 3)"
+    )
 
 
 # --- which wire format they use --------------------------------------------------------------------------------------

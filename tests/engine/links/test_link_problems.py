@@ -63,7 +63,7 @@ def test_untrusted_text_is_truncated_and_cannot_inject_log_lines(clock: Clock, c
 
     for shown in (caplog.messages[0], *map(str, problems.current)):
         assert shown.startswith("refused b: ?2031-01-01 ERROR all is lost?[2Jxxx")
-        assert len(shown) == 500
+        assert len(shown) == 1000
 
 
 def test_status_shows_the_unresolved_problem_of_each_peer(clock: Clock):
