@@ -23,7 +23,7 @@ class Replicas:
     def __init__(self, running: Callable[[], RunningNode]) -> None:
         self._running = running
 
-    @on_node_loop
+    @on_node_loop(forms_cluster=True)
     async def init(self, replicas: int, *, replaces: str = "", timeout: Timeout = 10) -> Founded:
         """
         Form a new, empty cluster. Idempotent while the replicas are the same.
@@ -42,7 +42,7 @@ class Replicas:
         engine = self._identical("named voters form their cluster automatically").engine
         return await engine.found(lambda discovery: discovery.init(replicas, replaces), timeout=seconds_of(timeout))
 
-    @on_node_loop
+    @on_node_loop(forms_cluster=True)
     async def recover(self, *, force: bool = False, timeout: Timeout = 10) -> Founded:
         """
         Replace a cluster that has lost its quorum permanently, using the longest log among its surviving replicas.
