@@ -28,6 +28,7 @@ from pydrm.core.state.records.checkpoints import CHECKPOINT_BYTES_MAX
 from pydrm.core.state.records.definitions import Definition
 from pydrm.core.state.records.resource import FIELDS_BYTES_MAX, Resource
 from pydrm.errors import DrmError, InvalidResource
+from pydrm.text.plain_values import plain
 
 T = TypeVar("T")
 
@@ -55,7 +56,7 @@ _VOTERS_CHANGES = (bytes((0x93, COMMANDS[AddVoter].number)), bytes((0x93, COMMAN
 def as_base_type(value: object) -> object:
     """An `enc_hook` for subclasses that `json` accepts and msgspec doesn't, such as `bson.Int64`."""
     if isinstance(value, (str, int, float)):
-        return json.loads(json.dumps(value))
+        return plain(value)
     raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
 
 
@@ -210,7 +211,7 @@ def definition_of(resource: Resource, *, topics: tuple[str, ...] = (), group: st
     if len(fields) > FIELDS_BYTES_MAX:
         raise _too_large(resource.id, resource.fields, len(fields))
     # `Definition` interns these, which fails for a subclass such as a `StrEnum`.
-    kind, group = str.__str__(resource.kind), str.__str__(group)
+    kind, group = plain(resource.kind), plain(group)
     return Definition(resource.id, kind, fields, resource.weight, resource.overlap, topics=topics, group=group)
 
 

@@ -9,6 +9,7 @@ from typing import Any, ClassVar, Literal, TypedDict
 
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import InvalidResource
+from pydrm.text.plain_values import is_plain, plain
 
 SecondsOrOff = float | Literal["off"]
 Texts = str | Sequence[str]
@@ -107,13 +108,19 @@ def is_argument(resource: Resource, name: str) -> bool:
     return is_typed and name in resource.fields and name not in getattr(resource, "_in_values", ())
 
 
-def typed_like(original: Resource, plain: Resource) -> Resource:
-    """Return *plain*, a modified copy of *original*, in the class of *original*, so that `is_argument` agrees."""
+def typed_like(original: Resource, copy: Resource) -> Resource:
+    """Return *copy*, a modified copy of *original*, in the class of *original*, so that `is_argument` agrees."""
     if not isinstance(original, DescribedResource):
-        return plain
-    typed = original.as_kept(plain.id, plain.kind, plain.weight, plain.overlap, dict(plain.fields))
+        return copy
+    typed = original.as_kept(copy.id, copy.kind, copy.weight, copy.overlap, dict(copy.fields))
     object.__setattr__(typed, "_in_values", getattr(original, "_in_values", ()))
     return typed
+
+
+def as_stored(resource: Resource) -> Resource:
+    """Return *resource* as its holder gets it, with values for enum members. If it has none, return it itself."""
+    parts = [resource.id, resource.kind, resource.weight, resource.overlap, dict(resource.fields)]
+    return resource if is_plain(parts) else typed_like(resource, Resource.as_kept(*plain(parts)))
 
 
 @cache

@@ -88,6 +88,7 @@ def pydrm_connect(pydrm_hold: Callable[..., RecordedHold]) -> Callable[..., Reco
     from copy import deepcopy
 
     from pydrm.testing.recorded import RecordedConnect
+    from pydrm.text.plain_values import plain
 
     def make(
         id: str = "r1",
@@ -100,7 +101,8 @@ def pydrm_connect(pydrm_hold: Callable[..., RecordedHold]) -> Callable[..., Reco
         **hold: Any,
     ) -> RecordedConnect:
         held, headers = pydrm_hold(id, kind=kind, url=url, **hold), dict(hold.get("headers") or {})
-        connect = RecordedConnect(url, headers, deepcopy(hold.get("subscribe")), held, None, rejected, last_failure)
+        url, headers, subscribe = plain([url, headers, deepcopy(hold.get("subscribe"))])
+        connect = RecordedConnect(url, headers, subscribe, held, None, rejected, last_failure)
         connect._serve(incoming)
         return connect
 
@@ -118,6 +120,7 @@ def pydrm_request(pydrm_hold: Callable[..., RecordedHold]) -> Callable[..., Reco
     The fields `url` and `headers` are its initial values. Templates in them are not rendered.
     """
     from pydrm.testing.recorded import RecordedRequest
+    from pydrm.text.plain_values import plain
 
     def make(
         id: str = "r1",
@@ -132,6 +135,7 @@ def pydrm_request(pydrm_hold: Callable[..., RecordedHold]) -> Callable[..., Reco
         **hold: Any,
     ) -> RecordedRequest:
         held, headers = pydrm_hold(id, kind=kind, url=url, **hold), dict(hold.get("headers") or {})
+        url, headers, topic, event_id = plain([url, headers, topic, event_id])
         return RecordedRequest(
             url, headers, held, None, rejected, last_failure, topic=topic, event_id=event_id, body=body
         )

@@ -5,7 +5,6 @@ That includes arguments that satisfy the signature but aren't plain: enums, subc
 """
 
 import asyncio
-import enum
 import inspect
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
@@ -22,6 +21,7 @@ from pydrm.client.connection import Unanswered
 from pydrm.manager.web import remote_node
 from pydrm.testing.background import Background
 from tests.client.blocking import Blocking, members
+from tests.enum_members import as_members, as_subclasses
 from tests.real_kinds.cluster import with_cluster
 from tests.waiting import PATIENCE_S, wait_until
 
@@ -104,19 +104,6 @@ STABLE = {
 }
 
 
-def deeply(convert):
-    def each(value):
-        if isinstance(value, Resource):
-            return Resource(**{name: each(one) for name, one in value.to_dict().items()})
-        if isinstance(value, dict):
-            return {each(key): each(one) for key, one in value.items()}
-        if isinstance(value, list):
-            return [each(one) for one in value]
-        return convert(value) if type(value) in (str, int, float) else value
-
-    return lambda name, value: each(value)
-
-
 def durations(convert):
     return lambda name, value: convert(value) if name in ("timeout", "lease_ttl") else value
 
@@ -127,8 +114,8 @@ def lists(convert):
 
 FORMS = {
     "plain": lambda name, value: value,
-    "enums": deeply(lambda value: enum.Enum("Choice", {"ONE": value}, type=type(value)).ONE),
-    "subclasses": deeply(lambda value: type("Derived", (type(value),), {})(value)),
+    "enums": lambda name, value: as_members(value),
+    "subclasses": lambda name, value: as_subclasses(value),
     "timedeltas": durations(lambda seconds: timedelta(seconds=seconds)),
     "units": durations(lambda seconds: f"{seconds}s"),
     "generators": lists(iter),

@@ -11,6 +11,7 @@ from pydrm.handlers.custom import kind_of
 from pydrm.system.clock import SystemClock
 from pydrm.testing.held import Held
 from pydrm.testing.recorded import RecordedHold, recorded_message
+from tests.enum_members import as_members
 from tests.real_kinds.cluster import with_cluster
 
 CALLS = {
@@ -84,3 +85,29 @@ def test_handler_can_publish_in_a_conformance_check():
         await held.release()
 
     asyncio.run(scenario())
+
+
+def test_doubles_have_the_values_of_enum_members_as_on_a_node(pydrm_connect, pydrm_request, pydrm_message):
+    def seen(form):
+        fields = {"id": form("r"), "url": form("https://example.com"), "headers": form({"X-Region": "eu"})}
+        connect, request = pydrm_connect(subscribe=form(["a"]), **fields), pydrm_request(topic=form("a"), **fields)
+        event = pydrm_message("1", hold=pydrm_connect(kind=form("http_stream")).hold, event=form("trade"))
+        shared = [(one.url, one.headers, one.resource) for one in (connect, request)]
+        return repr([shared, connect.subscribe, request.topic, event.event])
+
+    assert seen(as_members) == seen(lambda same: same)
+
+
+def test_handler_gets_the_values_of_enum_members_in_a_conformance_check():
+    async def handler(hold):
+        hold.ready(f"in {hold.resource['region']}")
+        await asyncio.Event().wait()
+
+    async def scenario():
+        resource = Resource("r1", kind="mine", region=as_members("eu"))
+        held = Held(kind_of("mine", handler, clock=SystemClock(), random=None), resource)
+        await held.until_open()
+        await held.release()
+        return [detail for _, detail in held.told]
+
+    assert "in eu" in asyncio.run(scenario())

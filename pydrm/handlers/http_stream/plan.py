@@ -30,6 +30,7 @@ from pydrm.handlers.fields.route import ROUTE_FIELDS, Route
 from pydrm.handlers.fields.table import FieldTable, strict
 from pydrm.handlers.http.connect_hook import Connect
 from pydrm.handlers.http.redirects import Request
+from pydrm.text.plain_values import plain
 
 MAY_HOLD_SECRETS = ("url", "headers", "body", "proxy")
 
@@ -88,7 +89,8 @@ class StreamPlan:
             raise Temporary("on_connect set an invalid URL: expected http:// or https://, a host, and no login")
         if connect.subscribe:
             raise Temporary("on_connect set subscribe, but an HTTP stream cannot send messages")
-        request = attrs.evolve(self.request, url=connect.url, headers=checked_headers(connect.headers, "on_connect"))
+        lines = checked_headers(connect.headers, "on_connect")
+        request = attrs.evolve(self.request, url=plain(connect.url), headers=lines)
         return attrs.evolve(self, request=request, max_age_s=checked_max_age(connect.max_age))
 
     def with_stream_headers(self) -> Request:

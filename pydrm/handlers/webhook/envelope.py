@@ -21,6 +21,7 @@ from pydrm.handlers.webhook.subscription import (
     read_secret,
     url_references,
 )
+from pydrm.text.plain_values import text_of
 
 
 @attrs.frozen(repr=False)
@@ -89,6 +90,6 @@ class Envelope:
         if not secrets or not all(isinstance(secret, str) for secret in secrets):
             raise Temporary("on_request must set request.secret to a signing key, a list of keys, or False")
         try:
-            return tuple(key_of(str(secret)) for secret in secrets)
+            return tuple(key_of(text_of(secret)) for secret in secrets)
         except ValueError as error:
             raise Temporary(f"the secret that on_request set {error}") from None

@@ -38,6 +38,7 @@ from pydrm.handlers.fields.secrets import SecretMissing, Secrets, fetch_referenc
 from pydrm.handlers.fields.table import Field, FieldTable, strict
 from pydrm.handlers.fields.template import in_url
 from pydrm.handlers.http.request_hook import ON_REQUEST
+from pydrm.text.plain_values import plain
 
 PATTERNS_MAX = 32
 SECRETS_MAX = 8
@@ -167,8 +168,7 @@ def _topics(value: Json, values: Values) -> tuple[str, ...]:
         problem = pattern_problem(pattern) if isinstance(pattern, str) else "must be a string"
         if problem:
             raise InvalidField(f"{pattern!r} {problem}")
-    # Not `str`, which returns the name of an enum's member.
-    return tuple(dict.fromkeys(map(str.__str__, patterns)))
+    return tuple(dict.fromkeys(plain(patterns)))
 
 
 def _secrets(value: Json, values: Values) -> tuple[str, ...]:

@@ -1,0 +1,43 @@
+"""
+Converts enum members, and other subclasses of `str`, `int` and `float`, to their values.
+
+Serialization does that too, so an app's values must be converted wherever they are used without it. A member of a
+`(str, Enum)` passes for a string, but `str` and f-strings turn it into its name, such as "Region.EU".
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import Any
+
+_PLAIN = frozenset({str, int, float, bool, type(None)})
+
+
+def is_plain(value: object) -> bool:
+    """Return whether the JSON value *value* has no subclasses of scalars, at any depth."""
+    if isinstance(value, dict):
+        value = [*value, *value.values()]
+    if isinstance(value, list):
+        return _PLAIN.issuperset(map(type, value)) or all(map(is_plain, value))
+    return type(value) in _PLAIN
+
+
+def plain(value: Any) -> Any:
+    """Return *value* with base types, also within dicts and lists. Other objects are left as they are."""
+    if type(value) in _PLAIN:
+        return value
+    if isinstance(value, str):
+        return str.__str__(value)
+    if isinstance(value, int):
+        return int.__int__(value)
+    if isinstance(value, float):
+        return float.__float__(value)
+    if isinstance(value, dict):
+        return {plain(key): plain(item) for key, item in value.items()}
+    return list(map(plain, value)) if isinstance(value, list) else value
+
+
+def text_of(value: Any) -> str:
+    """Like `str`, but return the value of an enum's member, unless its class defines a text of its own."""
+    to_text: object = type(value).__str__
+    return str(value.value if to_text is Enum.__str__ else value)
