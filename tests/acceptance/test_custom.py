@@ -26,7 +26,7 @@ from pydrm.testing.processes import ProcessCluster
 from tests.acceptance.freezing import freeze_between_callbacks
 from tests.acceptance.scenario import LEASE_TTL_S, spaced, with_app
 from tests.servers import mosquitto, postgres
-from tests.waiting import PATIENCE_S
+from tests.waiting import PATIENCE_S, wait_until
 
 COUNT = 3
 PAUSE_S = 0.05
@@ -122,10 +122,7 @@ class Scenario:
 
     def each_is_listened_to_once(self) -> None:
         """The database also takes a moment to notice a disconnect."""
-        deadline_s = time.monotonic() + PATIENCE_S
-        while set(self.listeners().values()) != {1}:
-            assert time.monotonic() < deadline_s, f"listeners: {self.listeners()}"
-            time.sleep(0.1)
+        wait_until(lambda: set(self.listeners().values()) == {1}, lambda: f"listeners: {self.listeners()}")
 
     def verify(self) -> None:
         for resource, lines in self.lines().items():

@@ -29,7 +29,7 @@ from pydrm import Client
 from pydrm.testing.ports import Ports
 from tests.acceptance.forks import CODE_AFTER_IMPORTS, Forks
 from tests.servers import Server, postgres, program
-from tests.waiting import PATIENCE_S
+from tests.waiting import PATIENCE_S, poll_interval
 
 ROOT = Path(__file__).parents[2]
 EXAMPLE = ROOT / "examples" / "linked_accounts"
@@ -64,7 +64,7 @@ async def until(missing: Callable[[], object], what: str) -> None:
     deadline_s = time.monotonic() + PATIENCE_S
     while left := missing():
         assert time.monotonic() < deadline_s, f"{what}: {left}"
-        await asyncio.sleep(0.1)
+        await asyncio.sleep(poll_interval(0.1))
 
 
 class Replica:

@@ -12,7 +12,7 @@ import pytest
 
 from pydrm.system.address import split_address
 from tests.acceptance.scenario import LEASE_TTL_S, Scenario, make_scenario
-from tests.waiting import PATIENCE_S
+from tests.waiting import PATIENCE_S, wait_until
 
 GROWTH_BYTES_MAX = 48 * 1024 * 1024
 BARRAGE_S = 6.0
@@ -29,10 +29,10 @@ def rejections(scenario: Scenario, name: str, other: str) -> list[str]:
 
 def wait_refused(scenario: Scenario, name: str, others: str) -> None:
     """Wait until *name* and each of *others* have logged the rejection. Startup time depends on the machine."""
-    deadline_s = time.monotonic() + PATIENCE_S
-    while not all(rejections(scenario, other, name) and rejections(scenario, name, other) for other in others):
-        assert time.monotonic() < deadline_s, f"{name} is not refused after {PATIENCE_S:.0f} s"
-        time.sleep(0.05)
+    wait_until(
+        lambda: all(rejections(scenario, other, name) and rejections(scenario, name, other) for other in others),
+        lambda: f"{name} is not refused after {PATIENCE_S:.0f} s",
+    )
 
 
 def test_returning_empty_voter_is_rejected_and_does_not_count(tmp_path: Path) -> None:

@@ -27,7 +27,7 @@ from tests.acceptance import name_server
 from tests.acceptance.forks import CODE_AFTER_IMPORTS
 from tests.acceptance.scenario import LONG_TTL_S, ROOT
 from tests.acceptance.web_server import PRELOADED, Server
-from tests.waiting import PATIENCE_S
+from tests.waiting import PATIENCE_S, poll_interval
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs more loopback addresses than 127.0.0.1")
 
@@ -110,7 +110,7 @@ class Deployment:
         deadline_s = time.monotonic() + name_server.CACHE_S + PATIENCE_S
         while not is_true():
             assert time.monotonic() < deadline_s, "\n".join(pod.log_tail(15) for pod in self._pods)
-            time.sleep(0.1)
+            time.sleep(poll_interval(0.1))
 
     def verify(self) -> None:
         diary = self.witness.diary()

@@ -10,7 +10,7 @@ import contextlib
 import itertools
 import json
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +19,7 @@ import pytest
 from pydrm.client.client import Client
 from tests.acceptance.scenario import LEASE_TTL_S, Scenario, make_scenario, spaced, with_app
 from tests.sources.nginx import Nginx
-from tests.waiting import PATIENCE_S
+from tests.waiting import PATIENCE_S, wait_until
 
 POLL_S = 0.5
 
@@ -52,7 +52,9 @@ def add(scenario: Scenario, *definitions: dict[str, Any]) -> None:
 
 def held(scenario: Scenario, ids: Sequence[str]) -> None:
     """Wait until exactly *ids* are held, each once."""
-    wait(lambda: sorted(scenario.diary.held()) == sorted(ids), lambda: f"held are {sorted(scenario.diary.held())[:10]}")
+    wait_until(
+        lambda: sorted(scenario.diary.held()) == sorted(ids), lambda: f"held are {sorted(scenario.diary.held())[:10]}"
+    )
     assert {len(stays) for stays in scenario.diary.held().values()} <= {1}
 
 
@@ -64,14 +66,7 @@ def even(scenario: Scenario) -> None:
         loads[:] = [row["held"] for row in Client(scenario.cluster["a"].admin, timeout=PATIENCE_S).status()["nodes"]]
         return max(loads) - min(loads) <= 1
 
-    wait(are_even, lambda: f"the loads are {loads}")
-
-
-def wait(condition: Callable[[], bool], problem: Callable[[], str]) -> None:
-    deadline_s = time.monotonic() + PATIENCE_S
-    while not condition():
-        assert time.monotonic() < deadline_s, problem()
-        time.sleep(0.05)
+    wait_until(are_even, lambda: f"the loads are {loads}")
 
 
 def holders(nginx: Nginx) -> list[str]:
@@ -90,11 +85,13 @@ def fetcher(nginx: Nginx) -> str:
 def asked_more(nginx: Nginx, times: int) -> None:
     """Wait for the given number of additional requests."""
     wanted = len(nginx.requests()) + times
-    wait(lambda: len(nginx.requests()) >= wanted, lambda: f"asked {len(nginx.requests())} times, {wanted} were to come")
+    wait_until(
+        lambda: len(nginx.requests()) >= wanted, lambda: f"asked {len(nginx.requests())} times, {wanted} were to come"
+    )
 
 
 def somebody_else_asks(nginx: Nginx, victim: str) -> None:
-    wait(lambda: fetcher(nginx) != victim, lambda: f"nobody goes on after {victim}")
+    wait_until(lambda: fetcher(nginx) != victim, lambda: f"nobody goes on after {victim}")
 
 
 def test_one_node_fetches_and_another_takes_over_after_a_kill(tmp_path: Path, rounds: range) -> None:
@@ -151,10 +148,10 @@ def test_a_list_that_becomes_empty_changes_nothing(tmp_path: Path) -> None:
     with fed(tmp_path, count=30) as (scenario, nginx):
         emptied_s = time.monotonic()
         nginx.put({"data": []})
-        wait(lambda: "the list is empty" in shown(scenario)["detail"], lambda: f"it shows as {shown(scenario)}")
+        wait_until(lambda: "the list is empty" in shown(scenario)["detail"], lambda: f"it shows as {shown(scenario)}")
         scenario.witness.watch(2 * POLL_S)
         nginx.stop()
-        wait(lambda: "cannot connect" in shown(scenario)["detail"], lambda: f"it shows as {shown(scenario)}")
+        wait_until(lambda: "cannot connect" in shown(scenario)["detail"], lambda: f"it shows as {shown(scenario)}")
         scenario.witness.watch(2 * LEASE_TTL_S)
 
         assert shown(scenario)["state"] == "retrying"

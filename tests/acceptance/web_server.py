@@ -14,6 +14,8 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
+from tests.waiting import poll_interval
+
 ROOT = Path(__file__).parents[2]
 PATIENCE_S = 100.0
 APP = "tests.acceptance.workers_app:app"
@@ -114,7 +116,7 @@ class Server:
         deadline_s = time.monotonic() + PATIENCE_S
         while (found := look()) is None:
             assert time.monotonic() < deadline_s, self.log.read_text()[-3000:]
-            time.sleep(0.05)
+            time.sleep(poll_interval(0.05))
         return found
 
 

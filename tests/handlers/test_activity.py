@@ -27,7 +27,7 @@ from pydrm.admin import AdminServer
 from pydrm.testing.third_party import ThirdParty
 from tests.handlers.http_server import site
 from tests.servers import redis_server
-from tests.waiting import PATIENCE_S, until
+from tests.waiting import PATIENCE_S, poll_interval, until
 
 SECRET = "whsec_" + "A" * 32
 
@@ -70,7 +70,7 @@ async def until_counted(admin: AdminServer, expected: Mapping[str, object]) -> A
         rows = seen["resources"]
         if {row["id"]: (row["messages"], row["callback_errors"], row["backlog"]) for row in rows} == expected:
             return seen
-        await asyncio.sleep(0.05)
+        await asyncio.sleep(poll_interval(0.05))
 
 
 def test_each_message_is_counted_once_whatever_its_callbacks_do() -> None:

@@ -15,7 +15,7 @@ import pytest
 from pydrm import ClusterRefused, ConfigurationError, Hold, Message, Resource, ResourceManager, Unavailable
 from pydrm.manager.dispatch import seconds_of
 from tests.system.child import in_child
-from tests.waiting import PATIENCE_S
+from tests.waiting import PATIENCE_S, until
 
 
 def manager(**options: Any) -> ResourceManager:
@@ -93,8 +93,7 @@ def test_hold_used_on_another_loop_fails_immediately(loop: asyncio.AbstractEvent
     async def start() -> None:
         await drm.start()
         await drm.add(Resource("r1", kind="shown"))
-        while not holds:
-            await asyncio.sleep(0.01)
+        await until(lambda: holds)
 
     asyncio.run_coroutine_threadsafe(start(), loop).result(30)
     with pytest.raises(Unavailable, match="run_coroutine_threadsafe"):
@@ -142,9 +141,7 @@ def test_resource_is_accepted_in_place_of_its_id() -> None:
     r1 = Resource("r1", kind="feed")
 
     async def scenario(drm: ResourceManager) -> None:
-        async with asyncio.timeout(PATIENCE_S):
-            while not drm.holds(r1):
-                await asyncio.sleep(0.01)
+        await until(lambda: drm.holds(r1))
         assert drm.holds("r1")
         assert drm.get(r1) == r1  # type: ignore[arg-type]
         with pytest.raises(ClusterRefused, match="does not send"):

@@ -10,6 +10,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from pydrm import ResourceManager
+from tests.waiting import poll_interval
 
 PATIENCE_S = 30
 
@@ -31,5 +32,5 @@ def promtool() -> str:
 async def read_until(drm: ResourceManager, good: Callable[[dict[str, float]], bool]) -> dict[str, float]:
     async with asyncio.timeout(PATIENCE_S):
         while not good(read := values((await drm.probes().answer("/metrics")).body)):
-            await asyncio.sleep(0.05)
+            await asyncio.sleep(poll_interval(0.05))
         return read

@@ -44,8 +44,8 @@ from tests.released.stored_cluster import (
     resources,
     shown,
     stage,
-    until,
 )
+from tests.waiting import until
 
 # So that little data has all there is on a disk: a snapshot, and a log of several segments after it.
 SNAPSHOT_AFTER_BYTES = 24 * 1024

@@ -162,9 +162,3 @@ def shown(manager: ResourceManager) -> dict[str, Any]:
         "settings": manager.settings.get(),
         "cordons": {row["node"]: row["cordon"] for row in manager.status()["nodes"]},
     }
-
-
-async def until(condition: Callable[[], object], timeout_s: float = 60) -> None:
-    async with asyncio.timeout(timeout_s):
-        while not condition():
-            await asyncio.sleep(0.02)

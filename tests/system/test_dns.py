@@ -18,7 +18,7 @@ from pydrm.system import dns as names
 from pydrm.system.dns import HANGS_AFTER_S, Address, Resolver, numeric_host, resolve
 from pydrm.testing.ports import Ports
 from tests.system.child import in_child
-from tests.waiting import PATIENCE_S
+from tests.waiting import PATIENCE_S, until
 
 
 def at(host: str, port: int = 0) -> Address:
@@ -62,9 +62,7 @@ class NameServer:
 
     async def heard(self, count: int) -> None:
         """Wait until the given number of lookups have started."""
-        async with asyncio.timeout(PATIENCE_S):
-            while len(self.asked) < count:
-                await asyncio.sleep(0.001)
+        await until(lambda: len(self.asked) >= count)
 
 
 @pytest.fixture

@@ -20,7 +20,7 @@ from pydrm.handlers.redis.pubsub import ChannelMessage, RedisPubsubKind
 from pydrm.system.clock import SystemClock
 from pydrm.testing.held import Held
 from tests.servers import Server, redis_cluster_node, redis_server
-from tests.waiting import PATIENCE_S, until
+from tests.waiting import PATIENCE_S, poll_interval, until
 
 
 class Inbox:
@@ -109,7 +109,7 @@ def test_resources_share_a_connection_and_get_only_their_own_messages(tmp_path: 
 async def until_async(ask: Callable[[], Awaitable[int]], wanted: int) -> None:
     async with asyncio.timeout(PATIENCE_S):
         while await ask() != wanted:
-            await asyncio.sleep(0.01)
+            await asyncio.sleep(poll_interval(0.01))
 
 
 def test_sharded_channels_are_supported(tmp_path: Path) -> None:

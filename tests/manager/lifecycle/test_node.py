@@ -14,7 +14,7 @@ from pydrm import Hold, Resource, ResourceManager
 from pydrm.testing.ports import Ports
 from pydrm.testing.third_party import ThirdParty
 from tests.core.build import numbered
-from tests.waiting import PATIENCE_S
+from tests.waiting import PATIENCE_S, until
 
 
 class Trio:
@@ -51,9 +51,7 @@ class Trio:
         return [Resource(name, kind="websocket", url=self.third_party.url) for name in numbered(count)]
 
     async def until_open(self, count: int, seen_by: str = "a") -> None:
-        async with asyncio.timeout(PATIENCE_S):
-            while sum(row["state"] == "open" for row in self.nodes[seen_by].resources()) != count:
-                await asyncio.sleep(0.01)
+        await until(lambda: sum(row["state"] == "open" for row in self.nodes[seen_by].resources()) == count)
 
 
 def run_scenario(directory: Path, scenario: Callable[[Trio], Awaitable[None]], **options: Any) -> None:
@@ -97,9 +95,7 @@ def test_a_restarted_node_gets_its_share_under_higher_tokens(tmp_path: Path) -> 
         came_s = time.monotonic()
 
         await trio.restarted("c").start()
-        async with asyncio.timeout(PATIENCE_S):
-            while diary.loads("abc") != {"a": 20, "b": 20, "c": 20}:
-                await asyncio.sleep(0.01)
+        await until(lambda: diary.loads("abc") == {"a": 20, "b": 20, "c": 20})
 
         assert {move.target for move in diary.moves(came_s)} == {"c"}
         assert len(diary.moves(came_s)) == 20
@@ -156,8 +152,6 @@ def test_only_nodes_with_the_handler_hold_a_kind(tmp_path: Path) -> None:
         trio.nodes["a"].handler("mqtt", mqtt)
         await trio.nodes["a"].add(Resource(name, kind="mqtt") for name in numbered(3))
 
-        async with asyncio.timeout(PATIENCE_S):
-            while {(row["holder"], row["state"]) for row in trio.nodes["a"].resources()} != {("a", "open")}:
-                await asyncio.sleep(0.01)
+        await until(lambda: {(row["holder"], row["state"]) for row in trio.nodes["a"].resources()} == {("a", "open")})
 
     run_scenario(tmp_path, scenario)

@@ -161,8 +161,7 @@ async def held_until_left(events: list[str], *, then: Callable[[ResourceManager]
 
     async with drm:
         await drm.add(Resource("r1", kind="held"))
-        while drm.resources()[0]["state"] != "open":
-            await asyncio.sleep(0.01)
+        await until(lambda: drm.resources()[0]["state"] == "open")
         await then(drm)
 
 
