@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 from collections.abc import Callable
 
 from pydrm.text.parsing import duration_s
@@ -57,6 +58,13 @@ def seconds(text: str) -> float:
     if not 0 < number <= TIMEOUT_MAX_S:
         raise argparse.ArgumentTypeError(f"must be greater than 0 and at most {TIMEOUT_MAX_S}")
     return number
+
+
+def fraction(text: str) -> float:
+    with contextlib.suppress(ValueError):
+        if 0 <= (number := float(text)) <= 1:
+            return number
+    raise argparse.ArgumentTypeError("must be a number from 0 to 1, such as 0.5")
 
 
 def _count(limits: tuple[int, int]) -> Callable[[str], int]:

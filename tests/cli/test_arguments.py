@@ -37,6 +37,8 @@ def options(parser: argparse.ArgumentParser) -> list[argparse.Action]:
 
 def value_of(action: argparse.Action) -> list[str]:
     """Return a value for *action* that is not its default; [] for a switch."""
+    if action.metavar == "FRACTION":
+        return ["0.7"]
     return [] if action.nargs == 0 else [str([*action.choices][-1]) if action.choices else "7"]
 
 

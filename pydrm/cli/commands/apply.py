@@ -25,7 +25,7 @@ from pydrm.cli.client import client_of
 from pydrm.cli.definitions import Definitions, send_definitions
 from pydrm.cli.exits import Exit, Failed
 from pydrm.cli.listing import warn_without_quorum
-from pydrm.cli.options import add_client_options
+from pydrm.cli.options import add_client_options, fraction
 from pydrm.cli.output.results import print_json
 from pydrm.client.client import Client
 from pydrm.config.budget_limits import LIMITS, host_in, limits_of
@@ -35,6 +35,7 @@ from pydrm.core.commands.budgets import SetBudget
 from pydrm.core.state.records.resource import FIELDS_BYTES_MAX, Resource
 from pydrm.errors import ConfigurationError
 from pydrm.sources.names import APPLIED, APPLIED_KIND, listed_in
+from pydrm.text.plural import counted
 
 Limits = Mapping[str, Any]
 
@@ -48,11 +49,20 @@ def configure_apply(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--prune", action="store_true", help="also remove previously applied entries that are no longer in the file"
     )
+    parser.add_argument(
+        "--max-shrink",
+        metavar="FRACTION",
+        type=fraction,
+        help="with --prune, change nothing if it would remove more than this fraction of the applied resources, "
+        "from 0 to 1 (default: no limit)",
+    )
     add_client_options(parser)
 
 
 def run_apply(arguments: argparse.Namespace) -> Exit:
     """Print the differences and, unless this is a dry run, apply them."""
+    if arguments.max_shrink is not None and not arguments.prune:
+        raise Failed("--max-shrink needs --prune; without that, nothing is removed", exit=Exit.USAGE)
     try:
         applicable = Applicable.load(arguments.config)
     except ConfigurationError as error:
@@ -65,6 +75,8 @@ def run_apply(arguments: argparse.Namespace) -> Exit:
     else:
         _catch_up(client)
     differences = Differences.find(applicable, client, prune=arguments.prune)
+    if arguments.max_shrink is not None:
+        _check_shrinkage(differences, arguments.max_shrink, arguments.config)
     if not arguments.json:
         _print(differences)
     if not arguments.dry_run:
@@ -89,6 +101,17 @@ def _catch_up(client: Client) -> None:
     """Make *client* use a node that has applied every committed change. Raises Unavailable without quorum."""
     # There is no such resource, so this changes nothing. But nodes of every version pass it through the Raft log.
     client.resume(f"{APPLIED}.catch-up")
+
+
+def _check_shrinkage(differences: Differences, max_shrink: float, config: str) -> None:
+    removed, total = differences.shrinkage
+    if removed and removed / total > max_shrink:
+        raise Failed(
+            f"{config} would remove {removed} of {counted(total, 'resource')}, with their checkpoints and undelivered "
+            f"events; --max-shrink allows {max_shrink * 100:g}%. Nothing was changed. If it is the right file, pass "
+            "--max-shrink 1, first with --dry-run",
+            exit=Exit.CONFLICT,
+        )
 
 
 def _print(differences: Differences) -> None:
@@ -124,6 +147,7 @@ class Differences:
         budgets: The limits to set, by group.
         gone_budgets: The groups whose limits are to be removed.
         others: When pruning, the number of resources that are not in the file but are kept.
+        shrinkage: How many removals count toward `--max-shrink`, and out of how many resources.
     """
 
     resources: Sequence[Resource]
@@ -135,6 +159,7 @@ class Differences:
     budgets: Mapping[str, Limits]
     gone_budgets: Sequence[str]
     others: int
+    shrinkage: tuple[int, int]
 
     @classmethod
     def find(cls, applicable: Applicable, client: Client, *, prune: bool) -> Self:
@@ -151,12 +176,14 @@ class Differences:
         rows = client.budgets.list()
         listed = {resource.id for resource in applicable.resources}
         known = listed | {APPLIED}
-        others = [row for row in client.resources() if row["id"] not in known] if prune else []
+        existing = client.resources() if prune else []
         source = client.get(APPLIED)
         earlier = listed_in(source)
         configured = set(client.applied.configured())
         removable = configured.intersection(earlier)
-        gone = [row["id"] for row in others if row["source"] == APPLIED or row["id"] in removable]
+        applied = [row["id"] for row in existing if row["source"] == APPLIED or row["id"] in removable]
+        gone = [id for id in applied if id not in known]
+        others = [row for row in existing if row["id"] not in known]
         remembered = _fitting([*gone, *earlier, *sorted(listed)])
         forgotten = configured.difference(remembered, differing)
         return cls(
@@ -169,6 +196,7 @@ class Differences:
             budgets=_missing_budgets(applicable.budgets, rows, _unfinished_in(source)),
             gone_budgets=_gone_budgets(applicable.budgets, rows, _budgets_set_before(client)) if prune else [],
             others=sum(row["source"] is None and row["id"] not in removable for row in others),
+            shrinkage=_shrinkage(set(gone), set(applied), existing),
         )
 
     @property
@@ -213,6 +241,18 @@ class Differences:
             "budgets": self.budgets,
             "removed_budgets": self.gone_budgets,
         }
+
+
+def _shrinkage(gone: set[str], applied: set[str], rows: Sequence[Mapping[str, Any]]) -> tuple[int, int]:
+    """
+    Return how many resources a prune of *gone* removes, and out of how many.
+
+    A source is removed with its resources, so they count. Those of a source that stays don't, or a large one would hide
+    the removal of everything else.
+    """
+    rows = [row for row in rows if row["state"] != "removing"]
+    removed = sum(row["id"] in gone or row["source"] in gone for row in rows)
+    return removed, sum(row["id"] in applied or row["source"] in gone for row in rows)
 
 
 def _fitting(ids: Sequence[str]) -> list[str]:

@@ -277,3 +277,79 @@ def test_budgets_are_set_even_if_they_cannot_all_be_recorded(
             assert all(manager.budgets.limits[group] == {"connections": limit} for group in groups)
             assert 170 < encoded_bytes(dict(manager.kept["pydrm.apply"].fields)) <= 200
             assert "too many budgets" in capsys.readouterr().err
+
+
+def write_feeds(config: str, ids: str) -> None:
+    feeds = (f'[[pydrm.resources]]\nid = "{id}"\nkind = "websocket"\nurl = "ws://127.0.0.1:9000/"\n' for id in ids)
+    Path(config).write_text(f"[pydrm.budgets.api]\nconnections = {len(ids) + 1}\n{''.join(feeds)}")
+
+
+@pytest.mark.parametrize("mode", [[], ["--dry-run"], ["--json"]])
+@pytest.mark.parametrize(("ids", "limit", "removed"), [("", "0.99", 4), ("avwxyz", "0.5", 3), ("abc", "0", 1)])
+def test_prune_beyond_max_shrink_changes_nothing(
+    config: str, mode: list[str], ids: str, limit: str, removed: int, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Neither the file's new resources nor the app's make the fraction smaller."""
+    manager = cluster()
+    with served(manager) as url:
+        write_feeds(config, "abcd")
+        assert main(["apply", config, "--prune", "--max-shrink", limit, "--admin", url]) == Exit.OK
+        before = dict(manager.kept), dict(manager.budgets.limits)
+        capsys.readouterr()
+        write_feeds(config, ids)
+
+        assert main(["apply", config, "--prune", "--max-shrink", limit, *mode, "--admin", url]) == Exit.CONFLICT
+
+    assert (manager.kept, manager.budgets.limits) == before
+    assert f"would remove {removed} of 4 resources" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("ids", "limit"), [("ab", ["--max-shrink=0.5"]), ("", ["--max-shrink=1"]), ("", [])])
+def test_prune_within_max_shrink_is_applied(config: str, ids: str, limit: list[str]) -> None:
+    manager = FakeManager()
+    with served(manager) as url:
+        for listed in ("abcd", ids):
+            write_feeds(config, listed)
+            assert main(["apply", config, "--prune", *limit, "--admin", url]) == Exit.OK
+
+    assert manager.kept.keys() == {*ids, "pydrm.apply"}
+
+
+@pytest.mark.parametrize(
+    ("ids", "removing", "count"), [("abc", "", "4 of 7"), ("d", "", "3 of 4"), ("d", "a", "2 of 3")]
+)
+def test_max_shrink_counts_a_pruned_source_s_resources_but_no_earlier_removals(
+    config: str,
+    ids: str,
+    removing: str,
+    count: str,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    manager = cluster()
+    manager.brought_by |= dict.fromkeys(manager.kept, "d")
+    with served(manager) as url:
+        write_feeds(config, "abcd")
+        assert main(["apply", config, "--admin", url]) == Exit.OK
+        rows = [row | {"state": "removing"} if row["id"] == removing else row for row in manager.resources()]
+        monkeypatch.setattr(manager, "resources", lambda: rows)
+        write_feeds(config, ids)
+
+        assert main(["apply", config, "--prune", "--max-shrink", "0.5", "--admin", url]) == Exit.CONFLICT
+
+    assert f"would remove {count} resources" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("value", ["50", "50%", "-0.1", "nan"])
+def test_max_shrink_must_be_a_fraction(config: str, value: str, capsys: pytest.CaptureFixture[str]) -> None:
+    with served(FakeManager()) as url, pytest.raises(SystemExit, match="2"):
+        main(["apply", config, "--prune", f"--max-shrink={value}", "--admin", url])
+
+    assert "must be a number from 0 to 1" in capsys.readouterr().err
+
+
+def test_max_shrink_needs_prune(config: str, capsys: pytest.CaptureFixture[str]) -> None:
+    with served(FakeManager()) as url:
+        assert main(["apply", config, "--max-shrink", "0", "--admin", url]) == Exit.USAGE
+
+    assert "--max-shrink needs --prune" in capsys.readouterr().err
