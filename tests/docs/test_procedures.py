@@ -171,6 +171,34 @@ async def test_node_can_restart_after_each_step_of_a_ca_rotation():
     assert len(tokens) == 1
 
 
+@on_a_loop
+@pytest.mark.slow
+async def test_restart_reveals_a_node_that_a_ca_rotation_has_missed():
+    await shell(steps("security.md", "Certificates")[0] + "pydrm certs node b; pydrm certs node c; cp -a certs missed")
+    with Ports() as ports:
+        peers = {name: f"127.0.0.1:{ports.reserve()}" for name in "abc"}
+
+        def voter(name: str) -> ResourceManager:
+            at = "missed" if name == "c" else "certs"
+            files = {"tls_cert": f"{at}/{name}.pem", "tls_key": f"{at}/{name}.key", "tls_ca": f"{at}/ca.pem"}
+            return node(name, [], bind=peers[name], peers=peers, lease_ttl=30, drain_timeout=1, **files)
+
+        nodes = {name: voter(name) for name in peers}
+        try:
+            await asyncio.gather(*(drm.start() for drm in nodes.values()))
+            await shell("".join(steps("security.md", "Rotate the CA")))
+
+            await nodes["a"].stop()
+            nodes["a"] = restarted = voter("a")
+            starting = asyncio.create_task(restarted.start())
+
+            await until(lambda: re.search(r"\bc\b[^;]*certificate", restarted.status()["problem"]))
+            await until(lambda: nodes["b"].status()["has_majority"])
+            starting.cancel()
+        finally:
+            await asyncio.gather(*(drm.stop() for drm in nodes.values()))
+
+
 def is_well(drm: ResourceManager) -> bool:
     status = drm.status()
     return (status["health"], status["problem"]) == ("healthy", "")

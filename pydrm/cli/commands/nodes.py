@@ -89,10 +89,16 @@ def _forget(arguments: argparse.Namespace) -> Exit:
 def _change_voters(arguments: argparse.Namespace) -> Exit:
     if arguments.change == "replace":
         print(f"removing the old voter {arguments.name} if it is gone, and waiting for the node", file=sys.stderr)
-    voters_of = client_of(arguments).voters
+    client = client_of(arguments)
+    voters_of = client.voters
     changes = {"add": voters_of.add, "remove": voters_of.remove, "replace": voters_of.replace}
+    had_vote = arguments.change == "add" and arguments.name in voters_of.names()
     changes[arguments.change](arguments.name, timeout=arguments.timeout)
     voters = voters_of.names()
+    # Until such a voter starts, no node can tell whether it has lost its data.
+    if had_vote and (why := client.status().get("unavailable_voters", {}).get(arguments.name)):
+        remedy = "If it has lost its data, use `replace` instead of `add`"
+        print(f"warning: the voter {arguments.name} is {why}. {remedy}", file=sys.stderr)
     if arguments.json:
         print_json({"voters": voters})
     else:

@@ -109,7 +109,8 @@ async def restore_newest(directory: DataDirectory, state: State) -> tuple[int, i
         if heading.cluster_id != mine:
             message = (
                 f"{snapshot.path} belongs to cluster {heading.cluster_id}, this node to {mine or 'none'}. If files "
-                "were copied into this directory, as from a backup, move it aside and replace the node. If a recovery "
+                "were copied into this directory, as from a backup, move it aside, start the node, and run on "
+                f"another node: pydrm nodes replace {directory.identity.node}. If a recovery "
                 f"was interrupted, run it again: pydrm recover --force-new-cluster {snapshot.path.parent}"
             )
             raise ConfigurationError(message, field="data_dir")

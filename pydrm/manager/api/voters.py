@@ -57,7 +57,7 @@ class Voters:
 
         Raises:
             ClusterRefused: The node isn't connected to this one (reason "not-found"); or it is this node, has the role
-                "worker", or its name belongs to another data directory ("conflict").
+                "worker", or is a voter that has lost its data and needs `replace` ("conflict").
             Unavailable: No quorum before the timeout, or the node is still catching up with the Raft log; retry the
                 call.
         """

@@ -41,6 +41,14 @@ def test_persistent_problem_is_logged_once_a_minute(clock: Clock, caplog: pytest
     assert {record.levelno for record in caplog.records} == {logging.WARNING}
 
 
+def test_problem_is_not_logged_again_for_each_new_log_entry(clock: Clock, caplog: pytest.LogCaptureFixture):
+    problems = LinkProblems(clock)
+    for text in ("b had entry 99", "b had entry 100"):
+        problems.log(("b", text), text)
+
+    assert caplog.messages == ["b had entry 99"]
+
+
 def test_logging_is_bounded_for_untrusted_peers_with_changing_names(clock: Clock, caplog: pytest.LogCaptureFixture):
     """Otherwise they could fill the disk."""
     problems = LinkProblems(clock)
