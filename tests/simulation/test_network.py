@@ -141,3 +141,19 @@ def test_overlapping_host_stalls_end_at_the_later_time():
     SCHEDULER.run_until(10.0)
 
     assert 6.0 <= ran[0] < 6.1
+
+
+def test_a_loop_that_is_blocked_again_while_it_catches_up_keeps_its_order():
+    _, _, host, _, _ = connected()
+    ran = []
+
+    def event(number: int) -> None:
+        ran.append(number)
+        host.block_app(2.5e-6)  # so briefly that more events fall due before the earlier ones have run
+
+    host.block_app(0.1)
+    for number in range(20):
+        SCHEDULER.call_later(0.09999 + number * 1e-6, lambda number=number: host.app.call_soon(event, number))
+    SCHEDULER.run_until(2.0)
+
+    assert ran == list(range(20))

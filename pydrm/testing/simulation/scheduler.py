@@ -19,6 +19,7 @@ import heapq
 import logging
 import sys
 from asyncio import events
+from collections import deque
 from collections.abc import Callable
 from contextvars import Context
 from functools import partial
@@ -102,7 +103,7 @@ class SimLoop(asyncio.AbstractEventLoop):
         self._clock = clock
         self._network = network
         self._host = host
-        self._waiting: list[asyncio.Handle] = []
+        self._waiting: deque[asyncio.Handle] = deque()
         self._tasks: list[asyncio.Task[Any]] = []
         self._tasks_left = 100
         self._last_ready: asyncio.Handle | None = None
@@ -114,9 +115,18 @@ class SimLoop(asyncio.AbstractEventLoop):
     def run(self, handle: asyncio.Handle) -> None:
         if self._gone or handle.cancelled():
             return
-        if self.held_up:
+        if self.held_up or self._waiting:
             self._waiting.append(handle)
-            return
+            self._run_oldest()
+        else:
+            self._run_now(handle)
+
+    def _run_oldest(self) -> None:
+        """Delayed events stay in one queue, so their order holds even if the loop is blocked again meanwhile."""
+        if self._waiting and not self.held_up and not (handle := self._waiting.popleft()).cancelled():
+            self._run_now(handle)
+
+    def _run_now(self, handle: asyncio.Handle) -> None:
         events._set_running_loop(self)
         try:
             handle._run()
@@ -132,9 +142,8 @@ class SimLoop(asyncio.AbstractEventLoop):
     def go_on(self) -> None:
         """Resume a blocked loop, and run the delayed events in their original order."""
         self.held_up = False
-        waiting, self._waiting = self._waiting, []
-        for handle in waiting:
-            self._schedule(self._scheduler.now, handle)
+        for _ in self._waiting:
+            self._scheduler.call_at(self._scheduler.now, self._run_oldest)
 
     def kill(self) -> None:
         """Stop the loop when its process dies. No more events run, not even the `finally` blocks of its tasks."""
