@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from pydrm.engine.discovery.votes import (
     DEAD_S,
+    NO_LEASE_S,
     RETURN_S,
     Demote,
     Peer,
@@ -185,3 +186,11 @@ def test_surplus_vote_is_taken_from_the_most_crowded_zone():
 def test_voter_without_a_directory_does_not_stop_with_its_vote():
     """Rule 8."""
     assert steps(voter("a"), voter("b"), voter("c", stopping=True)) == ["-c"]
+
+
+def test_a_voter_that_stays_without_a_lease_is_exchanged_for_a_spare():
+    slow = voter("c", gone=True, no_lease_s=NO_LEASE_S, incarnation=9)
+
+    assert steps(A, B, slow, Peer("s")) == ["+s", "-c"]
+    assert steps(A, B, slow) == []
+    assert steps(A, B, replace(slow, no_lease_s=NO_LEASE_S - 1), Peer("s")) == []
