@@ -73,6 +73,7 @@ function healthOf() {
       ? ["no quorum", `showing the last state known to node ${status.node}`]
       : ["not formed", "this node has not joined a cluster yet"];
   }
+  if (!status.lease.valid) return ["no lease", `node ${status.node} holds nothing`];
   const missing = Object.entries(status.unavailable_voters ?? {}).map(([name, state]) => `${name} is ${state}`);
   const spare = status.tolerated_voter_failures;
   const margin = status.voters.length === 1 ? "single voter"
