@@ -32,3 +32,14 @@ def test_a_restart_is_not_reported_as_a_lost_lease():
             cluster.run(0.002)
             assert "lost its lease" not in drm.status()["problem"]
     assert drm.status()["lease"]["valid"]
+
+
+def test_a_stopped_node_says_so():
+    cluster = holding(3)
+
+    cluster.stop("b")
+    cluster.run(2.0)
+
+    status = cluster.nodes["b"].manager.status()
+    assert not status["lease"]["valid"]
+    assert status["problem"].startswith("this node is not running")

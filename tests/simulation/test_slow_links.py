@@ -7,22 +7,26 @@ from collections.abc import Callable
 import pytest
 
 from pydrm import Resource
+from pydrm.engine.links.delays import Delays
+from pydrm.errors import Unavailable
 from pydrm.testing.simulation import SimulatedCluster
 from pydrm.testing.simulation.held import held_by
 from tests.simulation.build import CLUSTERS, leader, loads
 
 
-def started(*, guarded: bool = True) -> tuple[SimulatedCluster, str, str]:
-    """Return a cluster with one resource on each node, its leader, and a follower."""
+def started(*, guarded: bool = True, resources: int = 3) -> tuple[SimulatedCluster, str, str]:
+    """Return a cluster, its leader, and a follower. Only the node N has the kind "only_N", which is guarded."""
 
     def set_up(manager, host) -> None:
-        manager.handler("held", held_by(host, host._third_party, host.random, host.clock), guarded=guarded)
+        held = held_by(host, host._third_party, host.random, host.clock)
+        manager.handler("held", held, guarded=guarded)
+        manager.handler(f"only_{host.name}", held, guarded=True)
 
     cluster = SimulatedCluster(1, lease_ttl=3.0, set_up=set_up)
     CLUSTERS.append(cluster)
     cluster.third_party.quiet = True
     cluster.run(2.0)
-    for number in range(3):
+    for number in range(resources):
         cluster.add(Resource(f"r{number}", kind="held"), via="a")
     cluster.run(1.0)
     return cluster, leader(cluster), min(cluster.nodes.keys() - {leader(cluster)})
@@ -37,6 +41,19 @@ def delay(cluster: SimulatedCluster, seconds: float, is_slow: Callable[[str, str
 
     cluster.network.latency = latency
     cluster.run(3 * seconds)
+
+
+def call(cluster: SimulatedCluster, name: str, function):
+    """Return the result of `await function(drm)` on a node."""
+    node = cluster.nodes[name]
+    task = node.host.app.create_task(function(node.manager))
+    while not task.done():
+        cluster.run(0.1)
+    return task.result()
+
+
+def holders(cluster: SimulatedCluster) -> dict[str, str]:
+    return {id: connection.host.name for id, (connection,) in cluster.third_party.held().items()}
 
 
 def term(cluster: SimulatedCluster) -> int:
@@ -55,6 +72,8 @@ def test_resources_leave_a_slow_follower_until_its_link_is_fast(guarded: bool, d
     assert sorted(loads(cluster)) == [0, 1, 2]
     assert cluster.third_party.moves == moves
     assert caplog.text.count("too long to keep resources open") == 1
+    with pytest.raises(Unavailable):
+        call(cluster, slow, lambda drm: drm.publish("orders", 1))
 
     del cluster.network.latency
     cluster.run(4.0)
@@ -71,7 +90,7 @@ def test_a_slow_follower_joins_again_when_the_lease_is_raised():
     assert not node.state.nodes[slow].is_alive
 
     node.host.app.create_task(node.manager.settings.set(lease_ttl=10))
-    cluster.run(3.0)
+    cluster.run(12.0)
 
     assert node.state.nodes[slow].is_alive
 
@@ -100,3 +119,115 @@ def test_leader_and_leases_stay_if_no_quorum_would_be_faster(links: str, delay_s
 
     assert term(cluster) == before
     assert all(node.is_alive for node in cluster.nodes[leads].state.nodes.values())
+
+
+def test_a_slow_node_that_holds_nothing_can_publish():
+    cluster, _, slow = started(resources=0)
+
+    delay(cluster, 2.2, lambda source, target: target == slow)
+    cluster.run(12.0)
+
+    assert call(cluster, slow, lambda drm: drm.publish("orders", 1))
+
+
+def test_a_node_that_has_given_up_can_publish_once_it_is_cordoned():
+    cluster, leads, slow = started()
+    delay(cluster, 2.2, lambda source, target: target == slow)
+    cluster.run(8.0)
+
+    cluster.cordon(slow, via=leads)
+    cluster.run(15.0)
+
+    assert call(cluster, slow, lambda drm: drm.publish("orders", 1))
+    assert sorted(loads(cluster)) == [0, 1, 2]
+
+
+@pytest.mark.parametrize("constraint", ["kind", "connections_per_node"])
+def test_a_slow_node_keeps_resources_that_no_other_can_take(constraint: str):
+    cluster, leads, slow = started(resources=0)
+    call(cluster, leads, lambda drm: drm.budgets.set("provider", connections_per_node=1))
+    for name in "abc":
+        fields = {"kind": f"only_{name}"} if constraint == "kind" else {"kind": "held", "budget": "provider"}
+        cluster.add(Resource(name, **fields), via=name)
+    cluster.run(2.0)
+    assert loads(cluster) == [1, 1, 1]
+    state = cluster.nodes[leads].state
+    incarnation = state.nodes[slow].incarnation
+
+    delay(cluster, 2.2, lambda source, target: target == slow)
+    cluster.run(15.0)
+
+    assert state.nodes[slow].is_alive
+    assert state.held_count(slow, incarnation) == 1
+
+
+def test_a_resource_that_cannot_move_prevents_a_failover_only_while_it_can_stay_open():
+    cluster, _, slow = started(guarded=False)
+    cluster.add(Resource("pinned", kind=f"only_{slow}"), via=slow)
+    cluster.run(1.0)
+    (connection,) = cluster.third_party.held()["pinned"]
+
+    delay(cluster, 1.2, lambda source, target: target == slow)
+    cluster.run(12.0)
+
+    assert connection.open
+
+    delay(cluster, 2.2, lambda source, target: target == slow)
+    cluster.run(9.0)
+
+    assert holders(cluster).keys() == {"r0", "r1", "r2"}
+    assert slow not in holders(cluster).values()
+
+
+def test_unguarded_handlers_that_keep_closing_are_a_problem():
+    cluster, _, follower = started(guarded=False)
+    drm = cluster.nodes[follower].manager
+
+    delay(cluster, 0.3, lambda *_: True)
+    cluster.run(6.0)
+
+    assert drm.status()["lease"]["valid"]
+    assert "keeps closing its unguarded handlers" in drm.status()["problem"]
+    del cluster.network.latency
+    cluster.run(17.0)
+    assert drm.status()["problem"] == ""
+
+
+def test_one_early_close_is_no_problem(caplog):
+    cluster, leads, follower = started(guarded=False)
+
+    cluster.cut(leads, follower)
+    cluster.run(1.7)
+    cluster.heal()
+    cluster.run(2.0)
+
+    assert "closing 1 unguarded" in caplog.text
+    assert cluster.nodes[follower].manager.status()["problem"] == ""
+
+
+@pytest.mark.parametrize("round_trip_s", [0.0, 0.149])
+def test_a_healthy_cluster_measures_nothing(round_trip_s: float, monkeypatch: pytest.MonkeyPatch):
+    measurements = []
+    monkeypatch.setattr(Delays, "measure", lambda *arguments: measurements.append(arguments))
+    cluster, _, follower = started(guarded=False)
+
+    delay(cluster, round_trip_s / 2, lambda *_: True)
+    cluster.run(30.0)
+    cluster.stop(follower)
+    cluster.run(5.0)
+
+    assert measurements == []
+    assert len(holders(cluster)) == 3
+
+
+def test_a_single_node_on_a_slow_disk_does_not_expire_itself():
+    cluster = SimulatedCluster(1, nodes=1, lease_ttl=3.0)
+    CLUSTERS.append(cluster)
+    cluster.run(2.0)
+    cluster.add(Resource("r0", kind="held"), via="a")
+    cluster.run(1.0)
+
+    cluster.slow_disk("a", 0.8)
+    cluster.run(30.0)
+
+    assert cluster.nodes["a"].manager.status()["lease"]["incarnation"] == 1

@@ -18,7 +18,8 @@ different nodes are never compared. The protocol compares durations on clocks wh
              attempt has its own nonce.
     Rule 2.  Only a healthy node renews. A node that can't reach the leader, lags in applying the log, or has an
              unresponsive application couldn't learn that it lost a resource, so it must let its lease expire. So must
-             a node whose link to the leader is too slow to keep resources open: its renewals would prevent a failover.
+             a node whose link to the leader is too slow to keep resources open, if other nodes could hold them: its
+             renewals would prevent a failover. Omitting a renewal is always safe, because any renewal may be lost.
     Rule 3.  The lease is valid while now < deadline, computed at each point of use. There is no flag, which would have
              to be cleared in time.
     Rule 4.  A lease that ran out is fenced: all its handles are force-closed. Only a renewal recorded after the fencing
@@ -39,6 +40,7 @@ from collections.abc import Callable
 
 import msgspec
 
+from pydrm.agent.lease.failover import Movable
 from pydrm.core.commands.nodes import Join, Renew
 from pydrm.core.commands.request import Command
 from pydrm.core.decide.protocol import PROTOCOL
@@ -60,6 +62,11 @@ _JOIN_RETRY_S = 0.2
 _LATE_S = 0.95
 # A renewal takes less than this fraction of the ttl even at the longest supported round trip.
 _LATE_RENEWAL_FRACTION = 1 / 6
+# With packet loss the delay varies, and a single renewal postpones the failover by a lease. So a link that was too slow
+# counts as such for this many leases, unless it is fast enough for renewals to be on time.
+_SLOW_TTLS = 2
+# Two early closes within this many leases are reported as a problem.
+_REPEATED_CLOSE_TTLS = 5
 
 
 def margin_s(ttl_s: float) -> float:
@@ -153,7 +160,9 @@ class LeaseRenewer:
         address: str,
         new_nonce: Callable[[], str],
         role: Role = Role.VOTER,
+        movable: Callable[[float], Movable] = lambda now: Movable.ALL,
     ) -> None:
+        """*movable* is called with the current time, and only while the link to the leader is too slow."""
         self.failure: DrmError | None = None
         self.waits_for = ""
         self.is_too_slow = False
@@ -163,6 +172,7 @@ class LeaseRenewer:
         self.address = address
         self._role = role
         self._new_nonce = new_nonce
+        self._movable = movable
         self._joins: dict[str, float] = {}
         self._join_at = float("-inf")
         self._renewals: dict[int, _Renewal] = {}
@@ -172,6 +182,8 @@ class LeaseRenewer:
         self._passed_at = math.inf  # when another node's renewal was first applied since this node's last one
         self._lag_s = 0.0  # from the last renewal until it was applied
         self._slow_since = math.inf  # since when the link has been too slow for unguarded handlers
+        self._too_slow_until = -math.inf
+        self._early_closes_at = (-math.inf, -math.inf)  # the last two under a lease that stayed valid
         self._count = 0
         self._fenced_at: float | None = None
         # The recorded time and the ttl of the renewal that the lease is based on.
@@ -195,7 +207,13 @@ class LeaseRenewer:
 
     def is_late(self, now: float) -> bool:
         """Return whether the lease was lost, or renewals take unusually long."""
+        if self._resigned:
+            return False
         return self._fenced_at is not None or self._renewal_s(now) > _LATE_RENEWAL_FRACTION * self._ttl_s
+
+    def keeps_closing(self, now: float) -> bool:
+        """Return whether renewals keep arriving in time for the lease, but too late for unguarded handlers."""
+        return now - self._early_closes_at[0] < _REPEATED_CLOSE_TTLS * self._ttl_s
 
     def due(
         self, now: float, state: State, *, up_to_date_at: float, app_responds: bool, delay_s: float = 0.0
@@ -210,7 +228,9 @@ class LeaseRenewer:
         ttl_ms = state.settings.lease_ttl_ms
         if now - up_to_date_at > ttl_ms / 1000 / 2 or not app_responds:
             return None  # rule 2
-        self.is_too_slow = self._is_too_slow(now, delay_s, now - up_to_date_at, ttl_ms / 1000)
+        if self._is_too_slow(now, delay_s, now - up_to_date_at, ttl_ms / 1000):
+            self._too_slow_until = now + _SLOW_TTLS * ttl_ms / 1000
+        self.is_too_slow = now < self._too_slow_until and delay_s > _LATE_RENEWAL_FRACTION * ttl_ms / 1000
         if self.is_too_slow:
             return None
         if self._lease.incarnation == 0:
@@ -283,6 +303,8 @@ class LeaseRenewer:
             self._joins_others |= since_s > self._ttl_s / _RENEWALS_PER_TTL / 2
             self._passed_at = min(self._passed_at, now)
             return Step.NOTHING
+        if self._lease.valid(now) and self._lease.closed_early_at > self._applied_at:
+            self._early_closes_at = (self._early_closes_at[1], now)
         self._applied_at = now
         renewal = self._renewals.pop(command.count, None)
         for older in [count for count in self._renewals if count < command.count]:
@@ -345,12 +367,20 @@ class LeaseRenewer:
 
         A slow link alone isn't enough; the node must have closed resources too. Each limit is a little below the
         delay that causes this. After an early close the node waits for another ttl, as guarded handlers still run.
+
+        Giving up also closes the resources that no other node can take. If there are any, the delay must be so long
+        that each renewal arrives after the lease has run out.
         """
         self._slow_since = min(self._slow_since, now) if delay_s > max(ttl_s / 4, 0.8 * _LATE_S) else math.inf
         if delay_s + backlog_s < 2 / 3 * self._renewal_s(now):
             return False  # the commit is slow too, so no other node would do better
-        keeps_closing = self._lease.closed_early_at > self._slow_since + ttl_s
-        return keeps_closing or (self._fenced_at is not None and delay_s > ttl_s / 2)
+        has_lost_lease = self._fenced_at is not None and delay_s > ttl_s / 2
+        if not has_lost_lease and self._lease.closed_early_at <= self._slow_since + ttl_s:
+            return False
+        movable = self._movable(now)
+        if movable is Movable.SOME:
+            return has_lost_lease and delay_s > ttl_s - margin_s(ttl_s) - ttl_s / _RENEWALS_PER_TTL
+        return movable is Movable.ALL
 
     def _run_from(self, recorded: float, ttl_s: float) -> None:
         self._recorded = recorded

@@ -8,7 +8,7 @@ renewal, but waits for no disk and no quorum. Unlike `neighbours`, this module m
     Rule 2.  A ping counts while it is unanswered, unless the peer has never replied: older releases don't.
     Rule 3.  A leader is slow only if a quorum without it is much faster. If all links are slow, an election would gain
              nothing, and might fail.
-    Rule 4.  After one leader was slow, no other counts as slow for a while: the load may slow whichever node leads.
+    Rule 4.  Within a minute, only a minority of the voters count as slow: the load may slow whichever node leads.
 """
 
 from __future__ import annotations
@@ -27,9 +27,10 @@ _log = get_logger("pydrm.engine.transport")
 # The round trip to a slow leader, and the time between pings, as a fraction of the lease. A renewal takes two round
 # trips, so the leader is replaced before it costs any lease.
 _SLOW_FRACTION = 1 / 10
+# The other voters must be this many times faster, and close enough to hold an election within its default timeout.
 _FASTER = 4
 _FAST_MAX_S = 0.25
-_NEXT_LEADER_S = 60.0
+_REMEMBERED_S = 60.0
 _UNANSWERED_MAX = 20
 
 
@@ -50,7 +51,7 @@ class Delays:
         self._replying: set[str] = set()
         self._links: dict[str, _Link] = {}
         self._ping_at = -math.inf
-        self._slow_leader, self._slow_at = "", -math.inf
+        self._slow_at: dict[str, float] = {}
 
     def measure(self, now: float, voters: Collection[str], lease_ttl_s: float) -> None:
         """Ping *voters* if that is due."""
@@ -91,10 +92,10 @@ class Delays:
         if leader is None or delay_s <= _SLOW_FRACTION * lease_ttl_s:
             return None
         fast = sum(0 < link.delay_s(now) < min(delay_s / _FASTER, _FAST_MAX_S) for link in self._links.values())
-        is_new = now >= self._slow_at + _NEXT_LEADER_S
-        if 2 * (1 + fast) <= voters or not (is_new or leader == self._slow_leader):
+        self._slow_at = {name: at for name, at in self._slow_at.items() if now < at + _REMEMBERED_S}
+        if 2 * (1 + fast) <= voters or 2 * len({leader, *self._slow_at}) >= voters:
             return None
-        if is_new:
+        if leader not in self._slow_at:
             _log.info("the leader %s responds much more slowly than other voters", leader, extra=event("link.slow"))
-        self._slow_leader, self._slow_at = leader, now
+        self._slow_at[leader] = now
         return leader

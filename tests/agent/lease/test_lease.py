@@ -742,3 +742,16 @@ def test_snapshot_with_another_process_of_the_same_name_stops_the_node():
     assert holder.keeper.restored(holder.cluster.state.nodes["a"], 100.5) == [Step.ENDED, Step.FAILED]
     assert isinstance(holder.keeper.failure, Superseded)
     assert not holder.lease.valid(100.5)
+
+
+@pytest.mark.parametrize(("now", "delay_s", "renews"), [(104, 0.6, False), (107.1, 0.6, True), (104, 0.1, True)])
+def test_too_slow_link_must_be_fast_or_stay_better(now: float, delay_s: float, renews: bool):
+    """With packet loss, a renewal at each short improvement would postpone the failover."""
+    holder = joined()
+
+    def due(now: float, delay_s: float) -> Command | None:
+        return holder.keeper.due(now, holder.cluster.state, up_to_date_at=now, app_responds=True, delay_s=delay_s)
+
+    assert holder.keeper.over(103)
+    assert due(103, 1.5) is None
+    assert isinstance(due(now, delay_s), Renew) == renews

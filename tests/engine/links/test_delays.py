@@ -54,3 +54,11 @@ def test_the_next_leader_is_not_slow_for_a_minute():
     assert is_slow(delays, "b", fast="c", at=1.0)
     assert not is_slow(delays, "c", fast="b", at=60.0)
     assert is_slow(delays, "c", fast="b", at=62.0)
+
+
+def test_two_of_five_leaders_can_be_slow_within_a_minute():
+    delays = linked("bcde")
+
+    assert is_slow(delays, "b", fast="de", at=1.0, voters="abcde")
+    assert is_slow(delays, "c", fast="de", at=2.0, voters="abcde")
+    assert not is_slow(delays, "d", fast="bce", at=3.0, voters="abcde")
