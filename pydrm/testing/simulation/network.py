@@ -34,6 +34,8 @@ class SimNetwork:
         self._powered_off: set[str] = set()
         self._slow: dict[tuple[str, str], float] = {}
         self._names: dict[str, str] = {}
+        # How long a number of bytes occupy their stream. Unlike the latency, this adds up.
+        self._sending_s: Callable[[str, str, int], float] = lambda source, target, size: 0.0
         self.meshed_ports: set[int] = set()  # a proxy beside the caller accepts these connections, even if they fail
 
     def give_address(self, name: str, address: str) -> None:
@@ -203,7 +205,7 @@ class _End(asyncio.Transport):
         self._stream = stream
         self._number = number
         self._closing = False
-        self._arrives_at = 0.0
+        self._sent_at = self._arrives_at = 0.0
         self._stalled: list[bytes | None] = []
         self._early: list[bytes | None] = []
 
@@ -260,8 +262,9 @@ class _End(asyncio.Transport):
         self._carry(data)
 
     def _carry(self, data: bytes | None) -> None:
-        latency = self._stream.network.latency(self.host.name, self.peer.host.name)
-        self._arrives_at = max(self._arrives_at, self._stream.scheduler.now + latency)
+        network, link = self._stream.network, (self.host.name, self.peer.host.name)
+        self._sent_at = max(self._sent_at, self._stream.scheduler.now) + network._sending_s(*link, len(data or b""))
+        self._arrives_at = max(self._arrives_at, self._sent_at + network.latency(*link))
         self._stream.scheduler.call_at(self._arrives_at, partial(self._arrived, data))
 
     def _arrived(self, data: bytes | None) -> None:
