@@ -34,6 +34,12 @@ EPOCH_S = 1_700_000_000.0
 _ITERATION_S = 1e-5
 
 
+def run_with_virtual_clock(scenario):
+    """Run `scenario(clock)` in virtual time, where a test cannot miss the moment between two timers."""
+    with VirtualTime() as clock:
+        clock.run(scenario(clock))
+
+
 class VirtualTime:
     """A `Clock`. As a context manager, it also replaces `time.monotonic` for its own threads."""
 

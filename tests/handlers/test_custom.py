@@ -6,10 +6,10 @@ import asyncio
 import math
 import random
 import re
-import time
 from collections.abc import Awaitable, Callable
 from math import ceil
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -23,6 +23,7 @@ from pydrm.errors import ConfigurationError, Fenced, InvalidResource
 from pydrm.handlers.custom import kind_of
 from pydrm.system.clock import SystemClock
 from pydrm.testing.held import Held
+from tests.virtual_time import VirtualTime, run_with_virtual_clock
 from tests.waiting import until
 
 RESOURCE = Resource("r1", kind="mqtt", topic="t")
@@ -323,7 +324,7 @@ PAGE = Path(__file__).parents[2] / "docs" / "custom-kinds.md"
 MINUTE_S = 0.2
 
 
-def minutely(acts: list[float]) -> Kind:
+def minutely(acts: list[float], clock: VirtualTime) -> Kind:
     """The example from docs/custom-kinds.md, with shorter minutes."""
 
     async def act(due: float, token: int) -> None:
@@ -334,7 +335,13 @@ def minutely(acts: list[float]) -> Kind:
         def handler(self, name: str) -> Callable[[object], object]:
             return lambda function: function
 
-    names: dict[str, Any] = {"asyncio": asyncio, "math": math, "time": time, "drm": Drm(), "act": act}
+    names: dict[str, Any] = {
+        "asyncio": asyncio,
+        "math": math,
+        "time": SimpleNamespace(time=clock.wall),
+        "drm": Drm(),
+        "act": act,
+    }
     exec(MINUTELY.replace("60", str(MINUTE_S)).replace("0.5", "0"), names)
     return kind(names["minutely"])
 
@@ -342,9 +349,9 @@ def minutely(acts: list[float]) -> Kind:
 def test_scheduled_action_example_runs_once_per_due_time() -> None:
     """The next holder continues after the last one's watermark, and saves its own position at the end."""
 
-    async def scenario() -> None:
+    async def scenario(clock: VirtualTime) -> None:
         acts: list[float] = []
-        former = Held(minutely(acts), RESOURCE)
+        former = Held(minutely(acts, clock), RESOURCE)
         await until(lambda: len(acts) == 3)
         former.stop_saving()
         await until(lambda: len(former.raised) == 4)
@@ -353,7 +360,7 @@ def test_scheduled_action_example_runs_once_per_due_time() -> None:
         assert former.checkpoint is not None
         assert decode_checkpoint(former.checkpoint) == former.raised[3]
 
-        in_the_midst = Held(minutely(acts), RESOURCE, token=9)
+        in_the_midst = Held(minutely(acts, clock), RESOURCE, token=9)
         begun = len(acts)
         await until(lambda: len(acts) > begun)
         await in_the_midst.release()
@@ -361,7 +368,7 @@ def test_scheduled_action_example_runs_once_per_due_time() -> None:
         assert decode_checkpoint(in_the_midst.checkpoint) > acts.pop()
 
         after_death = Held(
-            minutely(acts), RESOURCE, token=8, checkpoint=at_its_death, watermark_us=ceil(former.raised[3] * 1e6)
+            minutely(acts, clock), RESOURCE, token=8, checkpoint=at_its_death, watermark_us=ceil(former.raised[3] * 1e6)
         )
         await until(lambda: len(acts) == 5)
         await after_death.release()
@@ -370,7 +377,7 @@ def test_scheduled_action_example_runs_once_per_due_time() -> None:
         assert former.raised[3] not in acts
         assert min(acts[3:]) > former.raised[3]
 
-    run_scenario(scenario)
+    run_with_virtual_clock(scenario)
 
 
 @pytest.mark.parametrize("guarded", [False, True])

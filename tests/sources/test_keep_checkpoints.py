@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from pydrm import InvalidResource, Resource
+from pydrm import InvalidResource, Resource, Temporary
 from pydrm.core.commands.resources import RemoveResources
 from pydrm.handlers.fields.reader import FieldReader
 from pydrm.sources import sync
@@ -65,7 +65,8 @@ def test_duration_is_only_proposed_from_protocol_4(protocol: int, keep_s: int, m
     async def scenario() -> None:
         _, reach, script, held = fed(entries("r1", "r2", "r3"), keep_checkpoints=3600)
         await held.until_open()
-        script.answers = [entries("r1", "r2")]
+        # No node releases r3 here, so each further list would remove it again.
+        script.answers = [entries("r1", "r2"), Temporary("no further list")]
         await until(lambda: isinstance(reach.proposed[-1], RemoveResources))
         await held.release()
 

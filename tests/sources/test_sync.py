@@ -110,12 +110,13 @@ def test_superseded_holder_writes_nothing() -> None:
     """The former holder does not know yet that another node holds the source, but the cluster does."""
 
     async def scenario() -> None:
-        machine, _, script, held = fed(entries("r1"), entries("r1"), entries("r1", "r2"))
+        machine, _, script, held = fed(entries("r1"))
         await held.until_open()
         machine.force("feed")
         assert machine.token("feed") > held.hold.token
 
-        await until(lambda: script.fetched >= 3)
+        script.answers = [entries("r1", "r2")]
+        await until(lambda: script.newest == entries("r1", "r2"))
         await asyncio.sleep(0.05)
 
         assert there(machine) == ["r1"]

@@ -60,7 +60,7 @@ def test_non_numeric_delay_falls_back_to_the_backoff(delay: object) -> None:
     async def scenario() -> None:
         kind = Asks(delay)
         held = Held(kind, Resource("r1", kind="asks"))
-        await until(lambda: kind.runs == 3)
+        await until(lambda: kind.runs >= 3)
         await held.release()
 
         assert held.handle.detail == "later"

@@ -15,7 +15,7 @@ from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.http_poll import scheduler
 from pydrm.handlers.http_poll.kind import HttpPollKind
 from pydrm.handlers.http_poll.response import Response
-from pydrm.system.clock import SystemClock
+from pydrm.system.clock import Clock, SystemClock
 from pydrm.testing.held import Held
 from tests.handlers.http_server import Site
 
@@ -27,13 +27,13 @@ def run_scenario(scenario: Callable[[], Awaitable[None]]) -> None:
 class Inbox:
     """A kind whose callbacks "changes" and "responses" keep their messages."""
 
-    def __init__(self) -> None:
+    def __init__(self, clock: Clock | None = None) -> None:
         self.changes: list[Response] = []
         self.responses: list[Response] = []
         self.callbacks = Callbacks()
         self.callbacks.register("changes", self._changed)
         self.callbacks.register("responses", self._responded)
-        self.kind = HttpPollKind(self.callbacks, clock=SystemClock(), random=random.Random(7))
+        self.kind = HttpPollKind(self.callbacks, clock=clock or SystemClock(), random=random.Random(7))
 
     async def _changed(self, response: Response) -> None:
         self.changes.append(response)

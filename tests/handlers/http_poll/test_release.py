@@ -12,6 +12,7 @@ from pydrm import Temporary
 from pydrm.testing.held import Held
 from tests.handlers.http_poll.inbox import Inbox, noted, resource
 from tests.handlers.http_server import site
+from tests.virtual_time import run_with_virtual_clock
 from tests.waiting import until
 
 
@@ -53,7 +54,7 @@ def test_release_waits_for_the_poll_or_leaves_it_due(step, finishes):
 
 
 def test_unchanged_poll_that_finishes_during_a_release_is_not_left_due():
-    async def scenario():
+    async def scenario(clock):
         reached, go_on = asyncio.Event(), asyncio.Event()
 
         async def response(request):
@@ -64,7 +65,7 @@ def test_unchanged_poll_that_finishes_during_a_release_is_not_left_due():
 
         async with site() as at:
             at.answer = response
-            held = Held(Inbox().kind, resource(at, interval=0.1))
+            held = Held(Inbox(clock).kind, resource(at, interval=0.1))
             await reached.wait()
 
             release = asyncio.create_task(held.release(60))
@@ -74,7 +75,7 @@ def test_unchanged_poll_that_finishes_during_a_release_is_not_left_due():
 
             assert noted(held)["wait_s"] > 0
 
-    asyncio.run(scenario())
+    run_with_virtual_clock(scenario)
 
 
 def test_release_does_not_wait_for_the_retries_of_a_callback():

@@ -133,7 +133,7 @@ def test_text_ping_is_sent_periodically() -> None:
             await connection.send("pong")
 
     async def scenario(held: Held) -> None:
-        await until(lambda: len(heard) == 3)
+        await until(lambda: len(heard) >= 3)
 
     fields = {"text_ping": "ping", "text_ping_every": 0.02, "text_pongs": {"pong": ""}}
     messages = asyncio.run(held_at(behave, scenario, **fields))
@@ -153,7 +153,7 @@ def test_text_keepalives_do_not_reset_the_idle_timeout() -> None:
             await asyncio.sleep(0.02)
 
     async def scenario(held: Held) -> None:
-        await until(lambda: len(connects) == 2)
+        await until(lambda: len(connects) >= 2)
         assert held.told[1][1] == "connection lost: no message for 0.2 s"
 
     asyncio.run(held_at(behave, scenario, idle_timeout=0.2, text_pongs={"Ping": "Pong"}))
@@ -167,7 +167,7 @@ def test_a_connection_is_replaced_before_the_third_party_would_end_it() -> None:
         closes.append(connection.close_code)
 
     async def scenario(held: Held) -> None:
-        await until(lambda: len(closes) == 2)
+        await until(lambda: len(closes) >= 2)
         assert [detail for _, detail in held.told[:2]] == [
             "",
             "reconnecting: the previous connection was open for 0 s",

@@ -209,7 +209,7 @@ def test_reconnects_after_a_graceful_server_close() -> None:
 
         async with server(go_away) as url:
             held = Held(Inbox().kind, resource(url))
-            await until(lambda: connections == 3)
+            await until(lambda: connections >= 3)
             await held.release()
 
             assert held.told[1][1] == "connection lost: received 1001 (going away); then sent 1001 (going away)"

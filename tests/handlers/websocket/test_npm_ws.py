@@ -182,7 +182,7 @@ def test_server_ping_gets_a_pong() -> None:
 def test_dropped_connection_is_reopened() -> None:
     async def scenario(counterpart: Counterpart) -> None:
         held = Held(Inbox().kind, resource(f"{counterpart.url}/terminate"))
-        await until(lambda: len([event for event in counterpart.saw if "connected" in event]) == 3)
+        await until(lambda: len([event for event in counterpart.saw if "connected" in event]) >= 3)
         await held.release()
 
         assert "connection lost: no close frame received or sent" in str(held.told)

@@ -317,7 +317,7 @@ def test_close_frame_ends_the_connection_even_if_tcp_stays_open() -> None:
         async with await asyncio.start_server(close, "127.0.0.1", 0) as leaving:
             inbox, url = Inbox(), f"ws://127.0.0.1:{leaving.sockets[0].getsockname()[1]}/"
             held = Held(inbox.kind, resource(url, ping_interval="off"))
-            await until(lambda: connections == 3)
+            await until(lambda: connections >= 3)
             await held.release()
 
             assert "received 1001" in held.told[1][1]
@@ -334,8 +334,9 @@ def test_idle_connection_times_out() -> None:
         async with server(says("hello")) as url:
             inbox = Inbox()
             held = Held(inbox.kind, resource(url, idle_timeout=0.2))
-            await until(lambda: inbox.data == ["hello", "hello"])
+            await until(lambda: len(inbox.data) >= 2)
 
+            assert inbox.data[:2] == ["hello", "hello"]
             assert (Condition.RETRYING, "connection lost: no message for 0.2 s") in held.told
             await held.release()
 
@@ -345,8 +346,8 @@ def test_idle_connection_times_out() -> None:
 def test_messages_reset_the_idle_timeout_and_pings_do_not() -> None:
     async def scenario() -> None:
         async def talk(connection: ServerConnection) -> None:
-            for _ in range(8):
-                await connection.send("tick")
+            for number in range(8):
+                await connection.send(str(number))
                 await asyncio.sleep(0.1)
             while True:
                 await connection.ping()
@@ -356,9 +357,15 @@ def test_messages_reset_the_idle_timeout_and_pings_do_not() -> None:
             inbox = Inbox()
             held = Held(inbox.kind, resource(url, idle_timeout=0.4))
             await until(lambda: len(inbox.data) >= 8)
-            assert held.conditions == [Condition.OPEN]
-            await until(lambda: held.handle.condition is Condition.RETRYING)
+            await until(lambda: Condition.RETRYING in held.conditions)
             await held.release()
+
+            # A second connection would start again at 0.
+            assert inbox.data[:8] == [*"01234567"]
+            assert held.told[:2] == [
+                (Condition.OPEN, ""),
+                (Condition.RETRYING, "connection lost: no message for 0.4 s"),
+            ]
 
     run_scenario(scenario)
 

@@ -220,7 +220,7 @@ def test_messages_are_delivered_up_to_the_frame_that_ends_the_connection(frames,
         callbacks.register("note", note)
         async with Server().run(talk) as server:
             held = Held(WebsocketKind(callbacks), resource(server.url, on_message="note", max_size=5, subscribe="go"))
-            await until(lambda: len(server.asked) == 2)
+            await until(lambda: len(server.asked) >= 2)
             await held.release()
 
         assert (got, codes) == (delivered, [code])
