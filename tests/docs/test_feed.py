@@ -1,13 +1,15 @@
-"""The callbacks of "Follow a feed", at APIs that interrupt a backlog or can't continue it."""
+"""The recipes that keep a cursor, at APIs that interrupt a backlog or can't continue it."""
 
 from __future__ import annotations
 
 import asyncio
+import json
 
+import aiohttp
 import pytest
 from aiohttp import web
 
-from pydrm import HttpPoll
+from pydrm import HttpPoll, Resource
 from pydrm.agent.handles.failure import DOUBLED_FIRST_S
 from tests.docs.printed import printed
 from tests.real_kinds.cluster import with_cluster
@@ -46,6 +48,30 @@ class Api:
         fields = {"interval": interval, "decode": "json", "on_change": "events", "next_request": "next"}
         await drm.add(HttpPoll("feed", url=url, **fields))
         return drm
+
+    async def follow_in_a_handler(self, cluster):
+        """Run the recipe "Poll with a large cursor, or one in the body"."""
+        cursors = [None]
+
+        async def respond(request):
+            get = request.clone()
+            response = await self.respond(get.clone(rel_url=f"/?since={(await request.json())['cursor'] or 0}"))
+            if response.status != 200:
+                return response
+            page = json.loads(response.text)
+            return web.json_response(page | {"cursor": page["last_id"], "has_more": len(page["items"]) == 100})
+
+        async def load_cursor(id):
+            return cursors[-1]
+
+        async def save_page(id, items, cursor, token):
+            self.stored += items
+            cursors.append(cursor)
+
+        names = {"aiohttp": aiohttp, "load_cursor": load_cursor, "save_page": save_page}
+        drm = await cluster.start_node(lambda drm: printed("recipes:changes").register(drm, **names))
+        await drm.add(Resource("feed", kind="changes", url=f"http://{await cluster.serve_http(respond)}"))
+        return drm, cursors
 
 
 @pytest.mark.parametrize("fault", [400, 403, 500, "database"])
@@ -98,6 +124,48 @@ async def test_feed_is_failing_while_its_cursor_does_not_advance(cluster, on_err
 
     api.edit = lambda page: page
     await asyncio.sleep(30)
+
+    assert api.stored[-1] == 350
+    assert not drm.resource("feed")["failing_since"]
+
+
+@pytest.mark.parametrize(("last_id", "since"), [(0, 0), ("0", 0), (None, -1), ("", -1)])
+@with_cluster
+async def test_zero_is_a_cursor_but_null_and_an_empty_string_are_not(cluster, last_id, since):
+    api, ids = Api(1), iter([-1])
+    api.edit = lambda page: page | {"last_id": next(ids, last_id)}
+    await api.follow(cluster)
+    await asyncio.sleep(30)
+
+    assert api.asked[1:4] == [-1, since, since]
+    assert not cluster.records
+
+
+@pytest.mark.parametrize(("last_id", "saved"), [(0, 0), (None, 250), ("", 250)])
+@with_cluster
+async def test_handler_keeps_its_cursor_through_a_quota_and_an_empty_page(cluster, last_id, saved):
+    api = Api(250)
+    api.statuses = [200, 403, 200, 400]
+    api.edit = lambda page: page if page["items"] else page | {"last_id": last_id}
+    _, cursors = await api.follow_in_a_handler(cluster)
+    await asyncio.sleep(110)
+
+    assert cursors == [None, 100, 200, 250, saved]
+    assert api.stored == [*range(1, 251)]
+
+
+@with_cluster
+async def test_handler_is_failing_and_backs_off_while_its_cursor_does_not_advance(cluster):
+    api = Api(350)
+    api.edit = lambda page: page | {"last_id": 100} if len(api.asked) < 100 else page
+    drm, _ = await api.follow_in_a_handler(cluster)
+    await asyncio.sleep(60)
+    assert len(api.asked) < 100
+    assert drm.resource("feed")["failing_since"]
+    assert "the cursor doesn't advance" in drm.resource("feed")["detail"]
+
+    api.edit = lambda page: page
+    await asyncio.sleep(120)
 
     assert api.stored[-1] == 350
     assert not drm.resource("feed")["failing_since"]
