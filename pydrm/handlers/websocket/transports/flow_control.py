@@ -15,12 +15,14 @@ from typing import cast
 from pydrm.handlers.net.abort import abort
 from pydrm.handlers.websocket.transports.connection import LEAVE_TIMEOUT_S
 
-# Small slices slow large messages down, so they are only used with compression, or once a server has sent a flood.
+# Small slices slow large messages down, so they are only used with compression, or while a server sends a flood.
 _SLICE_BYTES = 64 * 1024
 SMALL_SLICE_BYTES = 4 * 1024
 
 # This many frames that are not messages make one read a flood.
 _FLOOD_FRAMES = 500
+# A flood is over after this long without such a read. Its first slice is large, so it must not begin anew too often.
+_FLOOD_S = 5.0
 
 # Some servers expect a pong for each ping, also during a long send. Only a flood exceeds this number.
 PONGS_MAX = 100
@@ -37,6 +39,9 @@ class FlowControl(asyncio.BaseProtocol):
     """
 
     transport: asyncio.Transport
+    # During a flood: when it is over, and the size of slices before it.
+    _flood_ends_at: float | None = None
+    _usual_slice_bytes: int
 
     def __init__(self) -> None:
         self.has_unsent = False
@@ -154,11 +159,15 @@ class FlowControl(asyncio.BaseProtocol):
             self._parse(data[:size])
             data = data[size:]
             if self.other_frames >= _FLOOD_FRAMES:
-                self._slice_bytes = SMALL_SLICE_BYTES
+                if self._flood_ends_at is None:
+                    self._usual_slice_bytes, self._slice_bytes = self._slice_bytes, SMALL_SLICE_BYTES
+                self._flood_ends_at = self._loop.time() + _FLOOD_S
                 self._next_turn = self._loop.call_soon(self._take_turn)
                 if not self.transport.is_closing():
                     self.transport.pause_reading()
                 return data
+        if self._flood_ends_at is not None and self._loop.time() >= self._flood_ends_at:
+            self._flood_ends_at, self._slice_bytes = None, self._usual_slice_bytes
         return None
 
     def _take_turn(self) -> None:

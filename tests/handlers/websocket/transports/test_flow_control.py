@@ -10,13 +10,14 @@ from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from websockets.exceptions import ConnectionClosed, InvalidStatus
 from websockets.protocol import Protocol, Side
 
 from pydrm.handlers.websocket.transports import handshake
-from pydrm.handlers.websocket.transports.flow_control import PONGS_MAX
+from pydrm.handlers.websocket.transports.flow_control import PONGS_MAX, SMALL_SLICE_BYTES, FlowControl
 from tests.handlers.net.closing_server import Wire
 from tests.handlers.net.deaf_server import RunScenario
 from tests.handlers.self_signed import SelfSigned
@@ -33,6 +34,7 @@ from tests.handlers.websocket.transports.raw_server import (
     received,
     write_and_close,
 )
+from tests.virtual_time import VirtualTime
 from tests.waiting import collect_garbage, until
 
 GOODBYE = frame(CLOSE, (4321).to_bytes(2))
@@ -170,6 +172,54 @@ def test_flood_of_frames_takes_turns(
             assert (messages, closed.rcvd.code) == (["end"], 4321)
 
     run_scenario(scenario)
+
+
+@pytest.mark.parametrize("middle_frames", [0, 1])
+def test_only_the_middle_frames_of_messages_count_as_a_flood(
+    middle_frames: int, each_transport: str, tmp_path: Path, run_scenario: RunScenario
+) -> None:
+    """Some servers end each message with an empty frame. One TLS record arrives in one read."""
+    message = frame(TEXT ^ FIN, b"text") + frame(0) * middle_frames + frame(FIN)
+
+    async def scenario() -> None:
+        async with connected(each_transport, SelfSigned(tmp_path / "server"), queue=5000) as (connection, wire):
+            with calls_per_iteration(FlowControl, "_take_turn") as turns:
+                wire.write(message * 1000)
+                assert [await connection.recv() for _ in range(1000)] == ["text"] * 1000
+                await asyncio.sleep(0)
+            assert turns.total() == middle_frames
+
+    run_scenario(scenario)
+
+
+@pytest.mark.parametrize("usual", [SMALL_SLICE_BYTES, 4 * SMALL_SLICE_BYTES])
+def test_slices_are_small_until_a_flood_is_over(usual: int) -> None:
+    flood, message, slices = b"!", b" ", []
+
+    class Parser(FlowControl):
+        def _parse(self, data: bytes | memoryview) -> None:
+            slices.append(len(data))
+            self.other_frames += bytes(data).count(flood)
+
+    async def scenario() -> None:
+        async def largest_slice(content: bytes, then_wait_s: float) -> int:
+            slices.clear()
+            parser.data_received(content * 2 * usual)
+            await asyncio.sleep(then_wait_s)
+            return max(slices)
+
+        parser = Parser()
+        parser._slice_bytes = usual
+        parser.connection_made(Mock())
+        for _ in range(2):
+            assert await largest_slice(flood, 60) == usual
+            # Neither silence alone nor messages within a flood end it.
+            assert {await largest_slice(content, 2) for content in [flood, message] * 5} == {SMALL_SLICE_BYTES}
+            await asyncio.sleep(2)
+            assert [await largest_slice(message, 0) for _ in range(2)] == [SMALL_SLICE_BYTES, usual]
+
+    with VirtualTime() as clock:
+        clock.run(scenario())
 
 
 def test_held_back_data_stays_with_its_connection(
