@@ -69,7 +69,10 @@ class _File:
         now, read = self._loop.time(), self._read
         if read is None or (read.done() and now >= self._began + FRESH_S):
             context = contextvars.copy_context()  # `read_reference` applies the policy of the current hold
-            read = self._loop.run_in_executor(_threads, context.run, _read_or_empty, self._reference)
+            try:
+                read = self._loop.run_in_executor(_threads, context.run, _read_or_empty, self._reference)
+            except RuntimeError:  # no further thread can be started, so the next request tries again
+                return ""
             self._read, self._began = read, now
         if not read.done() and (left_s := self._began + PATIENCE_S - now) > 0:
             await asyncio.wait([read], timeout=left_s)

@@ -2,10 +2,13 @@
 
 import asyncio
 import threading
+from unittest import mock
 
 from pydrm.handlers.fields import secret_files
 from pydrm.handlers.fields.secret_files import SecretFiles
 from pydrm.handlers.fields.secrets import fetch_reference
+from pydrm.system.threads import Pool
+from tests.waiting import PATIENCE_S
 
 
 def test_hanging_file_is_read_once_and_blocks_no_other_secret(tmp_path, monkeypatch):
@@ -44,4 +47,41 @@ def test_change_waits_until_every_file_can_be_read(tmp_path, monkeypatch):
 
     monkeypatch.setattr(secret_files, "FRESH_S", 0.0)
     monkeypatch.setattr(secret_files, "PATIENCE_S", 60.0)
+    asyncio.run(scenario())
+
+
+def test_rotation_is_noticed_while_other_files_hang(monkeypatch):
+    is_back = threading.Event()
+
+    def read(reference):
+        if "mount" in reference:
+            is_back.wait()
+        return "new"
+
+    async def scenario():
+        hanging = SecretFiles({f"file:/mount/{number}": "old" for number in range(20)})
+        try:
+            assert not await hanging.have_changed()
+            monkeypatch.setattr(secret_files, "PATIENCE_S", PATIENCE_S)
+            assert await SecretFiles({"file:/local": "old"}).have_changed()
+        finally:
+            is_back.set()
+
+    monkeypatch.setattr(secret_files, "read_reference", read)
+    monkeypatch.setattr(secret_files, "FRESH_S", 0.0)
+    monkeypatch.setattr(secret_files, "PATIENCE_S", 0.0)
+    asyncio.run(scenario())
+
+
+def test_file_counts_as_unchanged_while_no_thread_can_be_started(tmp_path, monkeypatch):
+    async def scenario():
+        (tmp_path / "key").write_text("new")
+        files = SecretFiles({f"file:{tmp_path / 'key'}": "old"})
+        with mock.patch.object(threading.Thread, "start", side_effect=RuntimeError("can't start new thread")):
+            assert not await files.have_changed()
+        assert await files.have_changed()
+
+    monkeypatch.setattr(secret_files, "_threads", Pool(1, "test", idle_s=0))
+    monkeypatch.setattr(secret_files, "FRESH_S", 0.0)
+    monkeypatch.setattr(secret_files, "PATIENCE_S", PATIENCE_S)
     asyncio.run(scenario())
