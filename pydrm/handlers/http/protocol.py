@@ -20,10 +20,14 @@ from aiohttp.http import HttpProcessingError, RawResponseMessage
 
 from pydrm.handlers.http.response import HEAD_END, without_controls
 from pydrm.handlers.net.abort import abort, expect_close, stop_sending
-from pydrm.handlers.net.libraries import require_attributes, require_methods
 from pydrm.handlers.net.read_pauses import ReadPauses
+from pydrm.system.undocumented import provides, require_attributes, require_methods
 
-require_methods(ResponseHandler, "close", "feed_data", "pause_reading", "resume_reading")
+require_methods(ResponseHandler, "close", "exception", "feed_data", "pause_reading", "resume_reading")
+require_attributes(RawResponseMessage, RawResponseMessage, "code")
+require_attributes(ResponseHandler, ResponseHandler, "should_close")
+if not aiohttp.__version__.startswith("3.12."):
+    provides(ResponseHandler, "abort", "closing a connection may take longer")
 
 # A longer line or header makes a response malformed. aiohttp's own limit, 8,190 bytes, is below what some servers send.
 HEADER_BYTES_MAX = 64 * 1024
@@ -39,7 +43,7 @@ class HttpProtocol(ResponseHandler):
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(loop)
-        require_attributes(ResponseHandler, self, "_payload", "_reading_paused")
+        require_attributes(ResponseHandler, self, "_payload", "_reading_paused", "transport")
         self.pauses = ReadPauses()
         self._head: bytearray | None = None
         # Whether the last request has got its final response.
@@ -80,7 +84,9 @@ class HttpProtocol(ResponseHandler):
         # aiohttp's C parser doesn't report a malformed chunk to the reader of the body, which would keep waiting.
         if (error := self.exception()) is not None and isinstance(error, HttpProcessingError):
             body = self._payload
-            if body is not None and not body.is_eof() and body.exception() is None:
+            if body is None or body.is_eof() or body.exception() is not None:
+                return
+            if provides(body, "set_exception", "a malformed body may only end with a timeout"):
                 body.set_exception(aiohttp.ClientPayloadError("the body is malformed"), error)
 
     def feed_data(self, data: tuple[RawResponseMessage, aiohttp.StreamReader], size: int = 0) -> None:
@@ -115,7 +121,7 @@ class HttpProtocol(ResponseHandler):
             if not self._reading_paused:
                 self.data_received(b"")  # the parser can pause late, after the transport has resumed
             if self._reading_paused:
-                self.force_close()
+                self._prevent_reuse()
                 self._report_loss = partial(self.connection_lost, exc)
                 return
         super().connection_lost(exc)
@@ -144,15 +150,23 @@ class HttpProtocol(ResponseHandler):
 
     def _count_metadata(self, data: bytes) -> None:
         """Fail the response if too much has arrived that adds nothing to its body (rule 2)."""
+        has_body = self._is_answered and self._payload is not None and not self._payload.at_eof()
+        if has_body and not provides(self._payload, "total_bytes", "pydrm doesn't limit the trailers of a response"):
+            return  # *data* may be content
         self._metadata_bytes += len(data)
         self._metadata_lines += data.count(b"\n")
         if self._metadata_bytes > METADATA_BYTES_MAX or self._metadata_lines > METADATA_LINES_MAX:
-            if self.exception() is None:
+            otherwise = "endless headers are reported as a lost connection"
+            if self.exception() is None and provides(ResponseHandler, "set_exception", otherwise):
                 self.set_exception(HttpProcessingError(message="too many headers"))
             self._disconnect()
 
+    def _prevent_reuse(self) -> None:
+        if provides(ResponseHandler, "force_close", "a request may be tried on a closed connection"):
+            self.force_close()
+
     def _disconnect(self) -> None:
-        self.force_close()
+        self._prevent_reuse()
         if self.transport is not None and not self.transport.is_closing():
             abort(self.transport)
 

@@ -14,6 +14,8 @@ import sys
 import termios
 from typing import Any, cast
 
+from pydrm.system.undocumented import provides
+
 # After a pause, the server needs a few round trips to send what it has held back. It gets as long as the pause has
 # lasted, up to this, so a feed that only pauses briefly is soon known to keep up.
 _REFILL_MAX_S = 0.5
@@ -74,11 +76,13 @@ def read_to_the_end(transport: asyncio.BaseTransport | None) -> None:
     A paused one reads 256 KiB ahead, and uvloop discards those bytes if it meets the end of the connection there.
     asyncio keeps them, and must read ahead: it then stops writing to a closed server, whose reset would discard them.
     """
-    if isinstance(asyncio.get_running_loop(), asyncio.BaseEventLoop):
+    if transport is None or isinstance(asyncio.get_running_loop(), asyncio.BaseEventLoop):
         return
-    # A transport without TLS has no such method, and a closed one may have lost its attributes.
+    # A closed transport may have lost its attributes.
     with contextlib.suppress(AttributeError):
-        cast("Any", transport).set_read_buffer_limits(high=1, low=0)
+        otherwise = "the last messages before a server closes a TLS connection can be lost"
+        if transport.get_extra_info("ssl_object") and provides(transport, "set_read_buffer_limits", otherwise):
+            cast("Any", transport).set_read_buffer_limits(high=1, low=0)
 
 
 def _unread_bytes(transport: asyncio.BaseTransport | None) -> int:

@@ -11,6 +11,8 @@ import asyncio
 import contextlib
 from typing import Any, cast
 
+from pydrm.system.undocumented import provides
+
 
 class TlsInTls(asyncio.Protocol):
     """The protocol for the TLS transport *outer*, on which `start_tls` has returned *inner*."""
@@ -18,6 +20,7 @@ class TlsInTls(asyncio.Protocol):
     __slots__ = ("_inner", "_protocol")
 
     def __init__(self, outer: asyncio.Transport, inner: asyncio.Transport) -> None:
+        provides(inner, "get_read_buffer_size", "the last messages before an HTTPS proxy closes can be lost")
         self._inner = inner
         self._protocol = cast("asyncio.BufferedProtocol", outer.get_protocol())
 

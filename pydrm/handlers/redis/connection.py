@@ -15,10 +15,10 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.handlers.net.abort import abort, expect_close
 from pydrm.handlers.net.connect import handing_over
 from pydrm.handlers.net.dial import dial
-from pydrm.handlers.net.libraries import require_attributes, require_methods
 from pydrm.handlers.net.read_pauses import read_to_the_end
 from pydrm.handlers.net.tls import TlsContexts
 from pydrm.handlers.redis.server import RedisAddress
+from pydrm.system.undocumented import require_attributes, require_methods
 
 # Without the override of `_connect`, redis would open a socket that no hold guards.
 require_methods(Connection, "_connect")

@@ -1,0 +1,348 @@
+"""
+The undocumented names that pydrm uses in Python and other libraries, and what happens when one is missing.
+
+PySyncObj is not listed, because `engine/raft/private_copy.py` accepts only one version of it.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import importlib
+import json
+import pkgutil
+import runpy
+import ssl
+import sys
+from asyncio.sslproto import SSLProtocol
+from concurrent.futures import thread
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import aiohttp
+import picows
+import pytest
+from aiohttp.client_proto import ResponseHandler
+from redis.asyncio.connection import Connection
+from websockets.client import ClientProtocol
+from websockets.extensions.permessage_deflate import PerMessageDeflate
+from websockets.uri import parse_uri
+
+from pydrm import Websocket
+from pydrm.agent.health.slow_calls import SlowCalls
+from pydrm.handlers.http.protocol import METADATA_LINES_MAX, HttpProtocol
+from pydrm.handlers.net import read_buffer
+from pydrm.handlers.net.read_pauses import read_to_the_end
+from pydrm.handlers.net.tls_in_tls import TlsInTls
+from pydrm.handlers.websocket.transports import by_picows, by_websockets
+from pydrm.system import undocumented
+from tests.handlers.self_signed import SelfSigned
+from tests.handlers.websocket.transports.raw_server import TEXT, connected, frame
+from tests.real_kinds.cluster import with_cluster
+from tests.waiting import until
+
+# Each row has an owner, its names, and what pydrm needs them for. An owner is a key of `samples`, or can be imported.
+
+# Without one of these, the version is rejected.
+REQUIRED = [
+    ("aiohttp.BaseConnector", "_create_connection", "guarding a socket before it connects"),
+    ("aiohttp.ClientRequest", "send", "checking the hold right before a request is written"),
+    ("aiohttp.http.RawResponseMessage", "code", "telling the final response from informational ones"),
+    ("aiohttp protocol", "close transport", "discarding an unsent request"),
+    ("aiohttp protocol", "feed_data should_close", "rejecting responses that nobody has requested"),
+    ("aiohttp protocol", "pause_reading resume_reading _reading_paused", "keeping the end of a paused stream"),
+    ("aiohttp protocol", "_payload exception", "reporting a malformed chunk"),
+    ("aiohttp body", "_read_nowait", "reading what has arrived before an error"),
+    ("picows.picows.WSProtocol", "get_buffer buffer_updated", "parsing in slices"),
+    ("picows.picows.WSProtocol", "transport", "sending pongs"),
+    ("picows.websockets.asyncio.client.ClientConnection", "on_ws_connected on_ws_frame", "limiting the queue"),
+    ("redis connection", "_connect _reader _writer", "guarding a socket before it connects"),
+    ("websockets protocol", "key process_response extensions", "validating a response that pydrm has parsed"),
+    ("yaml.SafeLoader", "flatten_mapping construct_object construct_yaml_int", "keeping a number's text"),
+    ("yaml.SafeLoader", "resolve yaml_implicit_resolvers dispose", "loading without a node tree"),
+]
+
+# Without one of these, pydrm warns once and continues.
+OPTIONAL = [
+    ("aiohttp body", "total_bytes", "telling endless trailers from content"),
+    ("aiohttp body", "set_exception", "reporting a malformed chunk"),
+    ("aiohttp protocol", "set_exception", "reporting endless headers"),
+    ("aiohttp protocol", "force_close", "keeping a closed connection out of the pool"),
+    ("aiohttp protocol", "" if aiohttp.__version__.startswith("3.12.") else "abort", "ending a postponed close"),
+    ("argparse parser", "_check_value _get_value", "suggesting commands, and rejecting an empty path"),
+    ("asyncio loop", "_default_executor", "reporting a full executor"),
+    ("asyncio loop", "_transports", "finding a TLS connection during its handshake"),
+    ("asyncio TLS protocol", "_ssl_buffer _ssl_buffer_view _app_protocol", "sharing one read buffer"),
+    ("asyncio TLS protocol", "_app_transport", "keeping asyncio from logging a rejection with picows"),
+    ("executor job", "run fn args" if sys.version_info < (3, 14) else "run task", "finding to_thread calls"),
+    ("json.scanner", "py_make_scanner", "letting other threads run during a long document"),
+    ("json decoder", "scan_once", "installing that scanner"),
+    ("picows variables", "ws_protocol", "aborting a cancelled handshake"),
+    ("TLS object", "_sslobj", "reporting a CA that expires"),
+    ("_ssl._SSLSocket", "get_verified_chain", "reporting a CA that expires"),
+    ("_ssl.Certificate", "get_info", "reporting a CA that expires"),
+    ("TLS transport", "set_read_buffer_limits get_read_buffer_size", "keeping the last bytes before a close"),
+    ("websockets deflate", "decoder", "limiting the data after a compressed stream"),
+]
+
+# These need no check, because pydrm shows Python's own ImportError or AttributeError.
+UNCHECKED = [
+    ("aiohttp.http", "HttpProcessingError", "recognizing malformed HTTP"),
+    ("aiohttp.log", "server_logger", "filtering the admin server's log"),
+    ("argparse", "_SubParsersAction", "recognizing a command"),
+    ("argparse parser", "_actions", "completing paths in a shell"),
+    ("asyncio.trsock", "TransportSocket", "guarding the socket of a transport"),
+    ("asyncio.events", "_set_running_loop", "the simulator's event loops"),
+    ("asyncio.Handle", "_run", "the simulator's event loops"),
+    ("asyncio loop", "_timer_handle_cancelled", "the simulator's event loops"),
+    ("asyncio.Future", "_log_traceback", "finding unretrieved errors in the simulator"),
+    ("picows.version", "__version__", "the User-Agent"),
+    ("picows.websockets.compat", "State", "telling whether a connection is open"),
+    ("websockets.extensions.permessage_deflate", "enable_client_permessage_deflate", "offering compression"),
+    ("websockets.headers", "build_authorization_basic build_extension build_host", "writing the handshake"),
+    ("websockets.http11", "USER_AGENT", "writing the handshake"),
+    ("websockets.utils", "accept_key", "validating the handshake"),
+    ("websockets protocol", "uri available_extensions available_subprotocols", "writing the handshake"),
+    ("websockets protocol", "close_rcvd close_sent close_rcvd_then_sent", "reporting a close to a sender"),
+    ("pydrm.handlers.net.libraries", "Proxy parse_proxy", "parsing a proxy's URL; websockets has moved them"),
+]
+
+# These only work around versions that have them, so nothing is lost if a later one doesn't.
+WORKAROUNDS = []
+if aiohttp.__version__.startswith("3.12."):
+    WORKAROUNDS += [("aiohttp body", "_http_chunk_splits", "avoiding quadratic time for small chunks")]
+if sys.version_info < (3, 12):
+    WORKAROUNDS += [
+        ("asyncio.tasks", "_release_waiter", "finding the caller of wait_for"),
+        ("asyncio.Future", "_callbacks", "finding the caller of wait_for"),
+    ]
+
+CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
+
+
+def samples(loop, transport):
+    return {
+        "aiohttp body": aiohttp.StreamReader(Mock(), 1, loop=loop),
+        "aiohttp protocol": ResponseHandler(loop),
+        "argparse parser": argparse.ArgumentParser(),
+        "asyncio loop": loop,
+        "asyncio TLS protocol": tls_protocol(loop),
+        "executor job": thread._WorkItem(*[None] * (thread._WorkItem.__init__.__code__.co_argcount - 1)),
+        "json decoder": json.JSONDecoder(),
+        "picows variables": SimpleNamespace(**dict.fromkeys(picows.ws_connect.__code__.co_varnames)),
+        "redis connection": Connection(),
+        "TLS object": transport.get_extra_info("ssl_object"),
+        "TLS transport": transport,
+        "websockets deflate": PerMessageDeflate(False, False, 15, 15),
+        "websockets protocol": ClientProtocol(parse_uri("ws://127.0.0.1")),
+    }
+
+
+def tls_protocol(loop):
+    protocol = SSLProtocol(loop, asyncio.Protocol(), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), None, False, "host")
+    protocol._app_transport._closed = True  # it never connects
+    return protocol
+
+
+def http_protocol():
+    protocol = HttpProtocol(asyncio.get_running_loop())
+    protocol.connection_made(Mock(is_closing=lambda: False, get_extra_info=lambda *_: None))
+    protocol.set_response_params()
+    return protocol
+
+
+@pytest.fixture
+def loop():
+    with asyncio.Runner() as runner:
+        yield runner.get_loop()
+
+
+@pytest.fixture
+def hide(monkeypatch):
+    """Makes an attribute of a class's instances missing for pydrm, as if its library had renamed it."""
+
+    def hide(base, hidden):
+        def get(self, name):
+            if name == hidden and sys._getframe(1).f_globals["__name__"].startswith("pydrm."):
+                raise AttributeError(name)
+            return object.__getattribute__(self, name)
+
+        monkeypatch.setattr(base, "__getattribute__", get)
+
+    return hide
+
+
+@pytest.fixture
+def warned(monkeypatch):
+    """The names about which pydrm has warned."""
+    names = []
+    monkeypatch.setattr(undocumented, "_warned", set())
+    monkeypatch.setattr(undocumented.logger, "warning", lambda *args, **_: names.append(args[2].rpartition(".")[2]))
+    by_websockets._check_decoder.cache_clear()
+    return names
+
+
+def test_installed_libraries_have_every_name(run_scenario, loop, tmp_path):
+    async def scenario():
+        async with connected("websockets", SelfSigned(tmp_path / "server")) as (connection, _):
+            objects = samples(loop, connection.transport)
+            assert not [
+                f"{owner} has no {name}, which pydrm uses for {reason}"
+                for owner, names, reason in REQUIRED + OPTIONAL + UNCHECKED + WORKAROUNDS
+                for name in names.split()
+                if not hasattr(objects[owner] if owner in objects else pkgutil.resolve_name(owner), name)
+            ]
+
+    run_scenario(scenario)
+
+
+def test_installed_libraries_cause_no_warning(each_transport, run_scenario, warned, tmp_path):
+    async def scenario():
+        for signed in (None, SelfSigned(tmp_path / "server")):
+            for fields in ({}, {"compression": "deflate"}):
+                async with connected(each_transport, signed, after=frame(TEXT, b"a"), **fields) as (connection, _):
+                    assert await connection.recv() == "a"
+        for response in (CHUNKED, b"HTTP/1.1 204 No Content\r\n\r\n" * 2):
+            http_protocol().data_received(response)
+
+    run_scenario(scenario)
+
+    assert warned == []
+
+
+@pytest.mark.parametrize(
+    ("owner", "start"),
+    [
+        (aiohttp.StreamReader, f"aiohttp {aiohttp.__version__} has no StreamReader"),
+        (json, f"Python {sys.version.split()[0]} has no json"),
+        (json.JSONDecoder(), f"Python {sys.version.split()[0]} has no JSONDecoder"),
+    ],
+    ids=["class", "module", "object"],
+)
+def test_one_warning_names_the_library_and_the_consequence(owner, start, caplog, monkeypatch):
+    monkeypatch.setattr(undocumented, "_warned", set())
+
+    assert [undocumented.provides(owner, "gone", "it is slow") for _ in range(2)] == [False, False]
+    assert caplog.messages == [f"{start}.gone, so it is slow. Upgrade pydrm, or return to the previous version"]
+
+
+def test_long_stream_continues_without_total_bytes(hide, warned):
+    async def scenario():
+        protocol, lines = http_protocol(), b"\n" * METADATA_LINES_MAX
+        protocol.data_received(CHUNKED)
+        _, body = await protocol.read()
+        for _ in range(3):
+            protocol.data_received(b"%x\r\n%b\r\n" % (len(lines), lines))
+            assert await body.readany() == lines
+
+    hide(aiohttp.StreamReader, "total_bytes")
+    asyncio.run(scenario())
+
+    assert warned == ["total_bytes"]
+
+
+@pytest.mark.parametrize("name", ["force_close", "set_exception"])
+def test_endless_responses_still_end_the_connection_without(name, warned, monkeypatch):
+    async def scenario():
+        protocol = http_protocol()
+        protocol.data_received(b"HTTP/1.1 102 Processing\r\n\r\n" * 10)
+        protocol.transport.abort.assert_called_once()
+
+    monkeypatch.setattr("pydrm.handlers.http.protocol.METADATA_LINES_MAX", 10)
+    for base in ResponseHandler.__mro__:
+        if name in vars(base):
+            monkeypatch.delattr(base, name)
+    asyncio.run(scenario())
+
+    assert warned == [name]
+
+
+@pytest.mark.parametrize(
+    ("transport", "base", "name"),
+    [
+        ("websockets", asyncio.SelectorEventLoop, "_transports"),
+        ("websockets", SSLProtocol, "_ssl_buffer"),
+        ("websockets", SSLProtocol, "_ssl_buffer_view"),
+        ("websockets", SSLProtocol, "_app_protocol"),
+        ("websockets", PerMessageDeflate, "decoder"),
+        ("picows", asyncio.SelectorEventLoop, "_transports"),
+        ("picows", SSLProtocol, "_app_transport"),
+    ],
+)
+def test_websocket_works_with_one_warning(transport, base, name, hide, warned, tmp_path, monkeypatch):
+    async def scenario():
+        signed, fields = SelfSigned(tmp_path / "server"), {"compression": "deflate"} if name == "decoder" else {}
+        for _ in range(2):
+            async with connected(transport, signed, after=frame(TEXT, b"a"), **fields) as (connection, _):
+                assert await connection.recv() == "a"
+
+    monkeypatch.setattr(read_buffer, "CHECKED_VERSIONS", [] if transport == "picows" else [sys.version_info[:2]])
+    hide(base, name)
+    asyncio.run(scenario())
+
+    assert warned == [name]
+
+
+def test_tls_transport_without_its_buffer_methods_is_reported(warned):
+    async def scenario():
+        transport = asyncio.Transport({"ssl_object": object()})
+        read_to_the_end(transport)
+        TlsInTls(Mock(), transport).eof_received()
+
+    pytest.importorskip("uvloop").run(scenario())
+
+    assert warned == ["set_read_buffer_limits", "get_read_buffer_size"]
+
+
+def test_renamed_variable_of_picows_is_reported(warned):
+    def ws_connect():
+        raise asyncio.CancelledError
+
+    with pytest.raises(asyncio.CancelledError) as raised:
+        ws_connect()
+    by_picows._abort_handshake(raised.value)
+
+    assert warned == ["ws_protocol"]
+
+
+def test_hidden_default_executor_is_reported(hide, warned):
+    async def scenario():
+        SlowCalls._probe_executor(Mock(_probe=None))
+
+    hide(asyncio.SelectorEventLoop, "_default_executor")
+    asyncio.run(scenario())
+
+    assert warned == ["_default_executor"]
+
+
+@pytest.mark.parametrize("name", ["extensions", "key", "process_response", "uri"])
+@pytest.mark.plants_bug
+@with_cluster
+async def test_websocket_names_what_is_missing_and_does_not_blame_its_server(cluster, name, hide):
+    hide(ClientProtocol, name)
+    address = await cluster.serve_tcp(lambda reader, writer: writer.close())
+    drm = await cluster.start_node(lambda drm: None)
+
+    await drm.add(Websocket("r", url=f"ws://{address}"))
+    await until(lambda: drm.resource("r")["origin"])
+
+    assert name in drm.resource("r")["detail"]
+    assert drm.resource("r")["origin"] != "third_party"
+
+
+@pytest.mark.parametrize(
+    ("module", "owner", "names"),
+    [
+        ("http.protocol", "aiohttp.http.RawResponseMessage", "code"),
+        ("http.protocol", "aiohttp.client_proto.ResponseHandler", "exception should_close"),
+        *(("websocket.transports.by_picows", owner, names) for owner, names, _ in REQUIRED if "picows" in owner),
+    ],
+)
+def test_version_is_rejected_on_import(module, owner, names, monkeypatch):
+    path, base = importlib.import_module(f"pydrm.handlers.{module}").__file__, pkgutil.resolve_name(owner)
+    for name in names.split():
+        others = {other: print for other in dir(base) if other != name and not other.startswith("_")}
+        monkeypatch.setattr(owner, type(base.__name__, (), others))
+
+        with pytest.raises(ImportError, match=rf"is not supported: it has no {base.__name__}\.{name},"):
+            runpy.run_path(path)
