@@ -88,6 +88,7 @@ async def test_status_names_a_missing_private_attribute(cluster, base, attribute
     ],
     ids=lambda fields: fields["kind"],
 )
+@pytest.mark.plants_bug
 def test_without_send_no_request_leaves_and_the_status_says_why(fields: dict, monkeypatch: pytest.MonkeyPatch):
     """aiohttp 4 renames `send`."""
     monkeypatch.delattr(aiohttp.ClientRequest, "send")
