@@ -14,15 +14,15 @@ from pydrm.testing.simulation.held import held_by
 from tests.simulation.build import CLUSTERS, leader, loads
 
 
-def started(*, guarded: bool = True, resources: int = 3) -> tuple[SimulatedCluster, str, str]:
-    """Return a cluster, its leader, and a follower. Only the node N has the kind "only_N", which is guarded."""
+def started(*, guarded: bool = True, resources: int = 3, workers: int = 0) -> tuple[SimulatedCluster, str, str]:
+    """Return a cluster, its leader, and a follower. Only a has the guarded kind "only_a", and workers "only_w"."""
 
     def set_up(manager, host) -> None:
         held = held_by(host, host._third_party, host.random, host.clock)
         manager.handler("held", held, guarded=guarded)
-        manager.handler(f"only_{host.name}", held, guarded=True)
+        manager.handler(f"only_{host.name[0]}", held, guarded=True)
 
-    cluster = SimulatedCluster(1, lease_ttl=3.0, set_up=set_up)
+    cluster = SimulatedCluster(1, workers=workers, lease_ttl=3.0, set_up=set_up)
     CLUSTERS.append(cluster)
     cluster.third_party.quiet = True
     cluster.run(2.0)
@@ -177,6 +177,39 @@ def test_a_resource_that_cannot_move_prevents_a_failover_only_while_it_can_stay_
 
     assert holders(cluster).keys() == {"r0", "r1", "r2"}
     assert slow not in holders(cluster).values()
+
+
+def test_two_slow_nodes_do_not_keep_giving_up_for_each_other():
+    cluster, leads, _ = started(resources=0, workers=2)
+    for id in ("r0", "r1"):
+        cluster.add(Resource(id, kind="only_w"), via="w1")
+    cluster.run(2.0)
+
+    delay(cluster, 1.6, lambda source, target: target.startswith("w"))
+    for name in ("w1", "w2"):
+        cluster.cut(leads, name)
+    cluster.run(1.0)
+    cluster.heal()
+    cluster.run(20.0)
+    moves = cluster.third_party.moves
+    cluster.run(20.0)
+
+    assert (len(holders(cluster)), cluster.third_party.moves) == (2, moves)
+
+
+def test_a_slow_node_stays_if_the_others_have_room_for_only_some_resources():
+    cluster, leads, slow = started(guarded=False, resources=0)
+    call(cluster, leads, lambda drm: drm.budgets.set("provider", connections_per_node=4))
+    for number in range(9):
+        cluster.add(Resource(f"r{number}", kind="held", budget="provider"), via=leads)
+    cluster.run(5.0)
+    state = cluster.nodes[leads].state
+    incarnation = state.nodes[slow].incarnation
+
+    delay(cluster, 1.2, lambda source, target: target == slow)
+    cluster.run(15.0)
+
+    assert state.held_count(slow, incarnation) == 3
 
 
 def test_unguarded_handlers_that_keep_closing_are_a_problem():

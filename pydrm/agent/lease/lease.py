@@ -372,12 +372,15 @@ class LeaseRenewer:
         that each renewal arrives after the lease has run out.
         """
         self._slow_since = min(self._slow_since, now) if delay_s > max(ttl_s / 4, 0.8 * _LATE_S) else math.inf
-        if delay_s + backlog_s < 2 / 3 * self._renewal_s(now):
+        has_given_up = self.is_too_slow and not self._lease.incarnation  # so it has no recent renewal to compare with
+        if not has_given_up and delay_s + backlog_s < 2 / 3 * self._renewal_s(now):
             return False  # the commit is slow too, so no other node would do better
         has_lost_lease = self._fenced_at is not None and delay_s > ttl_s / 2
         if not has_lost_lease and self._lease.closed_early_at <= self._slow_since + ttl_s:
             return False
         movable = self._movable(now)
+        if movable is Movable.NONE:
+            self._too_slow_until = -math.inf
         if movable is Movable.SOME:
             return has_lost_lease and delay_s > ttl_s - margin_s(ttl_s) - ttl_s / _RENEWALS_PER_TTL
         return movable is Movable.ALL

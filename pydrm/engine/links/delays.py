@@ -25,13 +25,13 @@ from pydrm.system.log import event, get_logger
 _log = get_logger("pydrm.engine.transport")
 
 # The round trip to a slow leader, and the time between pings, as a fraction of the lease. A renewal takes two round
-# trips, so the leader is replaced before it costs any lease.
+# trips, so the leader is usually replaced before it costs any lease.
 _SLOW_FRACTION = 1 / 10
 # The other voters must be this many times faster, and close enough to hold an election within its default timeout.
 _FASTER = 4
 _FAST_MAX_S = 0.25
 _REMEMBERED_S = 60.0
-_UNANSWERED_MAX = 20
+_UNANSWERED_MAX = 100
 
 
 @attrs.define
@@ -48,29 +48,32 @@ class Delays:
 
     def __init__(self, send: Callable[[str, Ping], object]) -> None:
         self._send = send
-        self._replying: set[str] = set()
+        # The pings in flight to each peer that replies. They outlive `clear`, so that `neighbours` gets none of them.
+        self._in_flight: dict[str, deque[float]] = {}
         self._links: dict[str, _Link] = {}
         self._ping_at = -math.inf
         self._slow_at: dict[str, float] = {}
 
     def measure(self, now: float, voters: Collection[str], lease_ttl_s: float) -> None:
         """Ping *voters* if that is due."""
-        self._links = {name: self._links.get(name) or _Link() for name in voters if name in self._replying}
+        self._links = {name: self._links.get(name) or _Link() for name in voters if name in self._in_flight}
         if self._links and now >= self._ping_at:
             self._ping_at = now + _SLOW_FRACTION * lease_ttl_s
             for name, link in self._links.items():
                 link.unanswered.append(now)
+                self._in_flight[name].append(now)
                 self._send(name, Ping(sent_at=now))
 
     def receive(self, peer: str, ping: Ping, now: float) -> bool:
         """Process *ping*, and return whether it is a reply to `measure`."""
         if not ping.is_reply or ping.sent_at is None:
             return False
-        self._replying.add(peer)
-        link = self._links.get(peer)
-        if link is None or ping.sent_at not in link.unanswered:
+        in_flight = self._in_flight.setdefault(peer, deque(maxlen=_UNANSWERED_MAX))
+        if ping.sent_at not in in_flight:
             return False
-        while link.unanswered and link.unanswered[0] <= ping.sent_at:
+        in_flight.remove(ping.sent_at)
+        link = self._links.get(peer)
+        while link is not None and link.unanswered and link.unanswered[0] <= ping.sent_at:
             link.took_s = now - link.unanswered.popleft()
         return True
 
@@ -79,7 +82,7 @@ class Delays:
         self._links.clear()
 
     def unlinked(self, peer: str) -> None:
-        self._replying.discard(peer)
+        self._in_flight.pop(peer, None)
         self._links.pop(peer, None)
 
     def to(self, peer: str | None, now: float) -> float:

@@ -189,8 +189,8 @@ def test_voter_without_a_directory_does_not_stop_with_its_vote():
 
 
 def test_a_voter_that_stays_without_a_lease_is_exchanged_for_a_spare():
-    slow = voter("c", gone=True, no_lease_s=NO_LEASE_S, incarnation=9)
+    slow = voter("c", gone=True, fit=False, no_lease_s=NO_LEASE_S)
 
-    assert steps(A, B, slow, Peer("s")) == ["+s", "-c"]
+    assert steps(A, B, slow, Peer("s")) == ["-c", "+s"]
     assert steps(A, B, slow) == []
     assert steps(A, B, replace(slow, no_lease_s=NO_LEASE_S - 1), Peer("s")) == []

@@ -62,3 +62,13 @@ def test_two_of_five_leaders_can_be_slow_within_a_minute():
     assert is_slow(delays, "b", fast="de", at=1.0, voters="abcde")
     assert is_slow(delays, "c", fast="de", at=2.0, voters="abcde")
     assert not is_slow(delays, "d", fast="bce", at=3.0, voters="abcde")
+
+
+def test_a_reply_is_recognized_once_even_after_the_measurement_has_ended():
+    """As samples of `Neighbours`, a burst of late replies would lengthen the election timeouts."""
+    delays = linked("b")
+    delays.measure(1.0, "abc", TTL_S)
+    delays.clear()
+
+    assert [delays.receive("b", Ping(1.0, is_reply=True), 3.0) for _ in range(2)] == [True, False]
+    assert delays.to("b", 3.0) == 0.0
