@@ -111,7 +111,7 @@ def test_node_with_entries_that_the_majority_lost_stops_with_an_explanation(monk
 
     failure = str(cluster.nodes["a"].failure)
     assert "the current quorum lacks entries that this node has acknowledged" in failure
-    assert "To keep their data, stop a, empty its directory, start it, and run: pydrm nodes replace a" in failure
+    assert "stop a, move its directory aside, start it, and run on one of them: pydrm nodes replace a" in failure
 
 
 def test_suggested_remedy_restores_the_vote():
@@ -122,7 +122,7 @@ def test_suggested_remedy_restores_the_vote():
     cluster.start("b")
     cluster.run(2.0)
 
-    assert "stop b, empty its directory, start it, and run on one of them: pydrm nodes replace b" in problem(
+    assert "stop b, move its directory aside, start it, and run on one of them: pydrm nodes replace b" in problem(
         cluster, "b"
     )
     cluster.wipe("b")

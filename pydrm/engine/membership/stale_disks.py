@@ -111,7 +111,9 @@ class StaleDisks:
             f"entry {confirmed}. With its vote, acknowledged data could be lost. {_MAY_BE_A_COPY}"
         )
         if len(settings.voters) > 1:
-            remedy = f"stop {name}, empty its directory, start it, and run on one of them: pydrm nodes replace {name}"
+            remedy = (
+                f"stop {name}, move its directory aside, start it, and run on one of them: pydrm nodes replace {name}"
+            )
             return Problem(cause, if_quorum=remedy, isolates=False)
         return Problem(
             f"{cause}. Start {name} with the directory that it last used, or make a new cluster of the copy: "
@@ -194,7 +196,7 @@ def diverged(node: str, error: LogDiverged) -> DiskFailed:
     """Return the exception that stops *node* after *error*, which Raft rules out unless a voter loses data."""
     return DiskFailed(
         f"{error}: the current quorum lacks entries that this node has acknowledged. One of them was probably "
-        f"started from an old copy of its data directory. {_MAY_BE_A_COPY}. To keep their data, stop {node}, empty its "
-        f"directory, start it, and run: pydrm nodes replace {node}. To keep the data of {node}, "
+        f"started from an old copy of its data directory. {_MAY_BE_A_COPY}. To keep their data, stop {node}, move its "
+        f"directory aside, start it, and run on one of them: pydrm nodes replace {node}. To keep the data of {node}, "
         "stop all nodes, and run there: pydrm recover --force-new-cluster DATA_DIR"
     )

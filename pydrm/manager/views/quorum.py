@@ -11,7 +11,7 @@ from pydrm.core.decide.placement.isolation import VOTERS_WAIT_S, delays_failover
 from pydrm.core.state.records.nodes import NodeState, Role
 from pydrm.core.state.state import State
 from pydrm.engine import EngineStatus
-from pydrm.engine.links.link_problems import unreachable
+from pydrm.engine.links.link_problems import MAY_BE_CUT_OFF, unreachable
 
 _VoterState = Literal["down", "stopping", "unreachable"]
 
@@ -101,7 +101,10 @@ def why_no_quorum(me: str, status: EngineStatus, peers: Collection[str], *, iden
         of_links = (problem.cause for problem in status.problems if problem.peer)
         causes = "; ".join([unreachable(missing, status.dial_failures), *of_links])
         remedy = "If the quorum is lost permanently, stop all nodes and run `pydrm recover DATA_DIR` on a voter"
-        return [f"{causes}. {remedy}", *(str(problem) for problem in status.problems if not problem.peer)]
+        return [
+            f"{causes}. {MAY_BE_CUT_OFF}. {remedy}",
+            *(str(problem) for problem in status.problems if not problem.peer),
+        ]
     if silent := missing - {problem.peer for problem in status.problems}:
         cause = unreachable(silent, status.dial_failures)
         if not status.formed and not identical:

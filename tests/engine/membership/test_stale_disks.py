@@ -77,7 +77,7 @@ def test_old_copy_is_to_be_emptied_only_if_other_voters_have_the_data(voters: in
 
     advice = str(StaleDisks(hello(state, "b"), state).rejection_reason(hello(state, "a", log_end=6)))
 
-    assert ("empty its directory" in advice, "--force-new-cluster" in advice) == (voters > 1, voters == 1)
+    assert ("move its directory aside" in advice, "--force-new-cluster" in advice) == (voters > 1, voters == 1)
 
 
 def test_identical_replica_on_an_old_copy_needs_no_command():
