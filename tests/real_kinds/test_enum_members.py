@@ -6,7 +6,7 @@ import enum
 import pytest
 from aiohttp import web
 
-from pydrm import Resource, Temporary, Webhook
+from pydrm import HttpPoll, Resource, Temporary, Webhook
 from pydrm.handlers.fields.hook_values import checked_headers
 from pydrm.handlers.webhook.kind import WebhookKind
 from pydrm.handlers.webhook.subscription import key_of, signature
@@ -87,6 +87,45 @@ async def test_hook_of_an_http_stream(cluster, form):
     await asyncio.sleep(2)
 
     assert seen[:1] == [("/?at=start&b=c", "eu", "5")]
+
+
+@each_form
+@with_cluster
+async def test_hooks_of_a_poll(cluster, form):
+    address, seen = await serve(cluster)
+    pages = iter(["/two?a=1", {"url": f"http://{address}/three", "params": {"state": "new", "size": 5}}])
+
+    def register(drm):
+        @drm.on_request(form("sign"))
+        async def sign(request):
+            request.url, request.headers, request.body = form([request.url, HEADERS, "text"])
+
+        @drm.on_message
+        async def page(response):
+            return form(next(pages, None))
+
+    drm = await cluster.start_node(register)
+    hooks = {"on_request": "sign", "next_request": "page"}
+    await drm.add(HttpPoll("r", url=f"http://{address}/", interval=10, method="POST", **hooks))
+    await asyncio.sleep(12)
+
+    assert seen[:3] == [(path, "eu", "5", b"text") for path in ("/", "/two?a=1", "/three?state=new&size=5")]
+
+
+@each_form
+@with_cluster
+async def test_hook_of_a_webhook(cluster, form):
+    address, seen = await serve(cluster)
+
+    async def sign(request):
+        request.url, request.headers, request.secret = form([f"{request.url}a", HEADERS, SECRET])
+
+    drm = await cluster.start_node(lambda drm: drm.on_request(sign))
+    await drm.add(form(Webhook("r", url=f"http://{address}/", topics="a.*", on_request="sign", allow=["127.0.0.1/32"])))
+    await drm.publish(*form(["a.b", "text"]), event_id=form("e1"), content_type=form("text/csv"))
+    await asyncio.sleep(2)
+
+    assert seen == [("/a", "eu", "5", b"text"), ("e1", "text/csv", True)]
 
 
 def test_header_keeps_the_text_that_its_class_defines():
