@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from pydrm.cli.arguments import make_parser, run_command
 from pydrm.cli.exits import Exit, Failed, exit_for
 from pydrm.errors import DrmError
+from pydrm.system.undocumented import provides
 from pydrm.text.escaping import one_line
 
 
@@ -35,6 +36,8 @@ def main(argv: Sequence[str] | None = None) -> int:
             arguments = make_parser(words).parse_args(words)
             if arguments.command != "run":
                 logging.getLogger("pydrm").addHandler(_warnings)
+                provides(argparse.ArgumentParser, "_check_value", "pydrm suggests no command after a typo")
+                provides(argparse.ArgumentParser, "_get_value", "an empty path means the working directory")
             _check_watch(arguments)
             code = run_command(arguments)
         finally:

@@ -21,6 +21,7 @@ import msgspec
 
 from pydrm.errors import DrmError
 from pydrm.system.tls_context import node_identity
+from pydrm.system.undocumented import warn_missing
 from pydrm.text.doc_pages import see
 
 _RECORD_BYTES_MAX = 16 * 1024
@@ -130,13 +131,14 @@ class Channel:
         """
         Return the CAs through which the peer's certificate was verified. Requires a completed handshake.
 
-        The list is empty if Python lacks the private names that this uses. Then no expiring CA is reported.
+        The list is empty if Python lacks the private names that this uses.
         """
         try:
             # The public method exists only since Python 3.13, and returns DER, which the standard library cannot parse.
             chain = self._tls._sslobj.get_verified_chain()  # type: ignore[attr-defined]
             return [Certificate.of(issuer.get_info()) for issuer in chain[1:]]
         except (AttributeError, KeyError, TypeError):
+            warn_missing(self._tls, "_sslobj.get_verified_chain with get_info", "pydrm cannot report a CA that expires")
             return []
 
     def _handshake(self) -> None:

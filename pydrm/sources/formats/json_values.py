@@ -14,6 +14,7 @@ import re
 from collections.abc import Collection, Iterator
 from typing import Any
 
+from pydrm.system.undocumented import provides
 from pydrm.text.parsing import typo_hint
 
 _WHITE_SPACE = " \t\n"
@@ -123,7 +124,9 @@ class _Decoder:
         decoder = json.JSONDecoder(object_pairs_hook=self._object)
         if text.count("[") > _EXTRA_ARRAYS_MAX + _ARRAYS_PER_OBJECT * text.count("{"):
             # The C scanner only lets other threads run in the hook, and arrays have none.
-            decoder.scan_once = json.scanner.py_make_scanner(decoder)  # type: ignore[attr-defined]
+            otherwise = "a source with very many arrays can block other threads"
+            if provides(decoder, "scan_once", otherwise) and provides(json.scanner, "py_make_scanner", otherwise):
+                decoder.scan_once = json.scanner.py_make_scanner(decoder)  # type: ignore[attr-defined]
         self._decode = decoder.raw_decode
         self._start = self._objects = 0
 

@@ -128,7 +128,7 @@ def _document(text: str, format: str) -> object:
         _reject_long_keys(text)
     try:
         return tomllib.loads(text) if format == "toml" else load_yaml(text.encode())
-    except ImportError:
+    except ModuleNotFoundError:
         raise ValueError("YAML support is not installed here: pip install 'pydrm[yaml]'") from None
     except RecursionError:
         raise ValueError("it is too deeply nested") from None

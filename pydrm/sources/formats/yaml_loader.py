@@ -13,6 +13,7 @@ from math import inf, isfinite
 from typing import Any
 
 from pydrm.sources.formats.readings import WrittenDict, WrittenList
+from pydrm.system.undocumented import require_attributes, require_methods
 
 # A few lines of aliases can expand to more than fits in memory. Larger files may expand in proportion to their size.
 EXPANDED_VALUES_MAX = 100_000
@@ -34,7 +35,7 @@ def load_yaml(data: bytes) -> Any:
     Keys and dates are loaded as strings, because definitions only contain JSON values.
 
     Raises:
-        ImportError: PyYAML is not installed.
+        ImportError: PyYAML is not installed, or not supported.
         Exception: *data* is invalid. PyYAML propagates any error from its constructors, such as IndexError.
     """
     import yaml
@@ -155,6 +156,8 @@ def _loader(*, in_c: bool = True) -> Any:
 
     # The loader in C takes a fraction of the time; some builds of PyYAML lack it.
     base: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader) if in_c else yaml.SafeLoader
+    require_methods(base, "construct_object", "construct_yaml_int", "dispose", "flatten_mapping", "resolve")
+    require_attributes(base, base, "yaml_implicit_resolvers")
     keys = {*_NUMBERS, f"{_PREFIX}null"}
 
     def is_reread(node: Any, value: object) -> bool:

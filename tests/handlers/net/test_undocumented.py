@@ -22,6 +22,7 @@ from unittest.mock import Mock
 import aiohttp
 import picows
 import pytest
+import yaml
 from aiohttp.client_proto import ResponseHandler
 from redis.asyncio.connection import Connection
 from websockets.client import ClientProtocol
@@ -30,11 +31,14 @@ from websockets.uri import parse_uri
 
 from pydrm import Websocket
 from pydrm.agent.health.slow_calls import SlowCalls
+from pydrm.cli.main import main
+from pydrm.engine.links.channel import Channel
 from pydrm.handlers.http.protocol import METADATA_LINES_MAX, HttpProtocol
 from pydrm.handlers.net import read_buffer
 from pydrm.handlers.net.read_pauses import read_to_the_end
 from pydrm.handlers.net.tls_in_tls import TlsInTls
 from pydrm.handlers.websocket.transports import by_picows, by_websockets
+from pydrm.sources.formats import json_values, reader, yaml_loader
 from pydrm.system import undocumented
 from tests.handlers.self_signed import SelfSigned
 from tests.handlers.websocket.transports.raw_server import TEXT, connected, frame
@@ -346,3 +350,33 @@ def test_version_is_rejected_on_import(module, owner, names, monkeypatch):
 
         with pytest.raises(ImportError, match=rf"is not supported: it has no {base.__name__}\.{name},"):
             runpy.run_path(path)
+
+
+@pytest.mark.parametrize("name", ["scan_once", "py_make_scanner"])
+def test_json_with_many_arrays_is_decoded_without(name, hide, warned, monkeypatch):
+    monkeypatch.setattr(json_values, "_EXTRA_ARRAYS_MAX", 1)
+    monkeypatch.delattr(json.scanner, name, raising=False)
+    hide(json.JSONDecoder, name)
+
+    assert json_values._Decoder("[[]]").value_at(0) == ([[]], 4)
+    assert warned == [name]
+
+
+def test_unsupported_yaml_is_not_blamed_on_the_document(monkeypatch):
+    monkeypatch.delattr(yaml.constructor.SafeConstructor, "flatten_mapping")
+    yaml_loader._loader.cache_clear()
+
+    with pytest.raises(ValueError, match=r"is not supported: it has no C?SafeLoader\.flatten_mapping"):
+        reader._document("[]", "yaml")
+
+
+def test_hidden_certificate_chain_is_reported(warned):
+    assert Channel.issuers(SimpleNamespace(_tls=object())) == []
+    assert warned == ["get_verified_chain with get_info"]
+
+
+def test_command_runs_without_the_private_methods_of_argparse(warned, monkeypatch):
+    monkeypatch.setitem(main.__globals__, "argparse", Mock(ArgumentParser=object))
+
+    assert main(["completion", "bash"]) == 0
+    assert warned == ["_check_value", "_get_value"]
