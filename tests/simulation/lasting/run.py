@@ -167,7 +167,10 @@ class Run:
             case "deploy" if case.identical:
                 old = set(cluster.nodes)
                 cluster.roll_out(surge=1)
-                self._is_stuck = not self._wait(_DRAIN_TIMEOUT_S * len(old), lambda: not old & cluster.nodes.keys())
+                if not self._wait(_DRAIN_TIMEOUT_S * len(old), lambda: not old & cluster.nodes.keys()):
+                    # As documented, a new replica waits for a voter that has a lease, but is too slow to connect to.
+                    slow_nodes = (cluster.nodes[name] for name in self._fault.nodes & cluster.nodes.keys())
+                    self._is_stuck = not any(node.manager.status()["lease"]["incarnation"] for node in slow_nodes)
             case "deploy":
                 for name, node in cluster.nodes.items():
                     self._stop(name)
