@@ -143,9 +143,16 @@ async def running(directory: Path) -> AsyncIterator[tuple[list[ResourceManager],
     async def begin(hold: Hold) -> None:
         opened.append(Opened(hold.resource.id, hold.token, hold.last_checkpoint, hold.last_watermark))
 
+    # The nodes restart just after the data was stored. By today's date, the stored quarantine would end during a test.
+    clock = asyncio.get_running_loop().clock
+    history = json.loads((directory / SHOWN).read_text(encoding="utf-8")).get("history", [])
+    if times := [entry["at"] for entry in history if entry["at"]]:
+        offset_s = max(times) + 60 - clock.now()
+        clock.wall = lambda: clock.now() + offset_s
+
     def host() -> SystemHost:
         made = SystemHost()
-        made.clock = asyncio.get_running_loop().clock
+        made.clock = clock
         return made
 
     async with stage():
