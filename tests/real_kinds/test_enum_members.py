@@ -223,7 +223,7 @@ async def test_webhook_with_stored_names_of_members_is_repaired_or_named(cluster
     await asyncio.sleep(5)
     if owner in ("app", "configuration"):
         [warning] = cluster.logged("webhook.wrong_topics")
-        assert "drm.add(drm.get('r'))" in warning
+        assert "await drm.add(drm.get('r'))" in warning
         assert "'Choice.ONE'" in drm.resource("r")["detail"]
         await drm.add(drm.get("r"))
     await drm.publish("a.b", "received", event_id="e1")
