@@ -82,4 +82,5 @@ def warn_without_quorum(client: Client) -> None:
         if seen.get("problem") and not seen.get("protocol", {"in_force": 1})["in_force"]:
             print(f"node {seen['node']} has no state yet: {one_line(seen['problem'])}", file=sys.stderr, flush=True)
         elif not (seen["has_majority"] and seen["lease"]["valid"]):
-            print(f"no quorum: showing the last state known to node {seen['node']}", file=sys.stderr, flush=True)
+            missing = "lease" if seen["has_majority"] else "quorum"
+            print(f"no {missing}: showing the last state known to node {seen['node']}", file=sys.stderr, flush=True)
