@@ -103,7 +103,8 @@ class SimLoop(asyncio.AbstractEventLoop):
         self._clock = clock
         self._network = network
         self._host = host
-        self._waiting: deque[asyncio.Handle] = deque()
+        self._waiting: list[asyncio.Handle] = []  # fell due since the loop was blocked
+        self._backlog: deque[asyncio.Handle] = deque()  # older ones, which it has begun to catch up on
         self._tasks: list[asyncio.Task[Any]] = []
         self._tasks_left = 100
         self._last_ready: asyncio.Handle | None = None
@@ -115,15 +116,17 @@ class SimLoop(asyncio.AbstractEventLoop):
     def run(self, handle: asyncio.Handle) -> None:
         if self._gone or handle.cancelled():
             return
-        if self.held_up or self._waiting:
+        if self.held_up:
             self._waiting.append(handle)
+        elif self._backlog:
+            self._backlog.append(handle)
             self._run_oldest()
         else:
             self._run_now(handle)
 
     def _run_oldest(self) -> None:
-        """Delayed events stay in one queue, so their order holds even if the loop is blocked again meanwhile."""
-        if self._waiting and not self.held_up and not (handle := self._waiting.popleft()).cancelled():
+        """Events stay in the backlog until they run, so their order holds even if the loop is blocked again."""
+        if self._backlog and not self.held_up and not (handle := self._backlog.popleft()).cancelled():
             self._run_now(handle)
 
     def _run_now(self, handle: asyncio.Handle) -> None:
@@ -142,13 +145,16 @@ class SimLoop(asyncio.AbstractEventLoop):
     def go_on(self) -> None:
         """Resume a blocked loop, and run the delayed events in their original order."""
         self.held_up = False
-        for _ in self._waiting:
+        self._backlog.extend(self._waiting)
+        self._waiting.clear()
+        for _ in self._backlog:
             self._scheduler.call_at(self._scheduler.now, self._run_oldest)
 
     def kill(self) -> None:
         """Stop the loop when its process dies. No more events run, not even the `finally` blocks of its tasks."""
         self._gone = True
         self._waiting.clear()
+        self._backlog.clear()
         self._ended.clear()  # their waiters had no chance to run
         self._last_ready = None
 
