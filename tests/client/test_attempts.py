@@ -120,7 +120,7 @@ def test_a_forwarded_call_is_only_unsent_if_all_of_its_attempts_are(
     remote = RemoteNode(tmp_path / "socket", may_return=lambda: False)
 
     with pytest.raises(Unavailable, match=order[-1]) as raised:
-        asyncio.run(remote.call("", "refresh", ("source",), {"timeout": 600}))
+        asyncio.run(remote.call("", "refresh", ("source",), {"timeout": 600}, is_retried=True))
 
     assert raised.value.unsent == ("died" not in order)
 
