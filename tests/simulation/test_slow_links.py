@@ -7,10 +7,12 @@ from collections.abc import Callable
 import pytest
 
 from pydrm import Resource
+from pydrm.engine.discovery.votes import NO_LEASE_S
 from pydrm.engine.links.delays import Delays
 from pydrm.errors import Unavailable
 from pydrm.testing.simulation import SimulatedCluster
 from pydrm.testing.simulation.held import held_by
+from tests.simulation import replicas
 from tests.simulation.build import CLUSTERS, leader, loads
 
 
@@ -210,6 +212,28 @@ def test_a_slow_node_stays_if_the_others_have_room_for_only_some_resources():
     cluster.run(15.0)
 
     assert state.held_count(slow, incarnation) == 3
+
+
+def test_a_slow_voter_keeps_its_vote_if_another_has_just_died():
+    """The slow voter would commit its own removal, and leave the dead one as half of the quorum."""
+    cluster = replicas.formed(4, lease_ttl=3.0)
+    cluster._is_disturbed = lambda without="": True  # the judge of vacant votes cannot see the delay
+    cluster.run(12.0)
+    slow, dead = replicas.followers(cluster)
+    (leads,) = set(cluster.voting()) - {slow, dead}
+    state = cluster.nodes[leads].state
+    delay(cluster, 2.2, lambda source, target: target == slow)
+    replicas.until(cluster, lambda: not all(node.is_alive for node in state.nodes.values()))
+
+    cluster.run(NO_LEASE_S - 0.5)
+    for name in sorted(cluster.nodes.keys() - {dead}):
+        cluster.cut(name, dead)
+        cluster.cut(dead, name)
+    cluster.run(2.0)
+    delay(cluster, 0.0, lambda source, target: False)
+    cluster.run(20.0)
+
+    assert len(holders(cluster)) == replicas.RESOURCES
 
 
 def test_unguarded_handlers_that_keep_closing_are_a_problem():
