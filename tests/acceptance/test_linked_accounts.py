@@ -76,6 +76,7 @@ class Replica:
         own = {"PYDRM_NODE": name, "PYDRM_DATA_DIR": str(directory / name), "PYDRM_ADMIN": admin}
         self._environment = os.environ | settings | own
         self.url = f"http://127.0.0.1:{self._port}"
+        self.metrics_url = f"http://{admin}/metrics"
         self.client = Client(admin, timeout=PATIENCE_S)
         self.data_dir = directory / name
         self.log = directory / f"{name}.log"
@@ -98,6 +99,7 @@ class Service:
         self.replicas, self.provider, self.database, self._http = replicas, provider, database, http
         self.linked: set[int] = set()
         self.blocked: set[int] = set()  # cannot connect
+        self.verified: dict[int, list[tuple[str, dict[str, int]]]] = defaultdict(list)  # each webhook's id and data
         self._new_accounts = itertools.count(1001)
 
     @property
@@ -143,6 +145,20 @@ class Service:
     async def set_lease_ttl(self, seconds: int, *, avoid: Replica | None = None) -> None:
         running = next(replica for replica in self.replicas if replica.process.poll() is None and replica is not avoid)
         await asyncio.to_thread(running.client.settings.set, lease_ttl=seconds)
+
+    async def choose_victim(self) -> Replica:
+        """Return the source's holder once it has a short lease. Its next renewal may still be for a long one."""
+        await self.set_lease_ttl(SHORT_LEASE_S)
+        victim = await self.holding("links")
+        wanted = await self._renewals(victim) + 2
+        async with asyncio.timeout(PATIENCE_S):
+            while await self._renewals(victim) < wanted:
+                await asyncio.sleep(poll_interval(0.1))
+        return victim
+
+    async def _renewals(self, replica: Replica) -> float:
+        async with self._http.get(replica.metrics_url, raise_for_status=True) as response:
+            return sum(map(float, re.findall(r"(?m)^pydrm_lease_left_seconds_count\S* (\S+)", await response.text())))
 
     async def states(self, replica: Replica) -> dict[str, str]:
         return {row["id"]: row["state"] for row in await asyncio.to_thread(replica.client.resources)}
@@ -202,6 +218,13 @@ class Service:
             assert len({data["seq"] for data, _ in stored[account]}) == len(stored[account]), account
             tokens = [token for _, token in stored[account]]
             assert tokens == sorted(tokens), account
+
+    def verify_new_webhooks(self) -> None:
+        """A signature expires after five minutes, so this cannot wait for the end of a long run."""
+        for account, received in self.provider.webhooks.items():
+            for headers, body in received[len(self.verified[account]) :]:
+                event = Webhook(secret_of(account)).verify(body, headers)
+                self.verified[account].append((headers["webhook-id"], event["data"]))
 
     def _webhook_ids(self, account: int) -> set[str]:
         return {headers["webhook-id"] for headers, _ in self.provider.webhooks[account]}
@@ -289,8 +312,7 @@ async def postgres_restarts(service: Service) -> None:
 
 
 async def a_replica_is_killed(service: Service) -> None:
-    await service.set_lease_ttl(SHORT_LEASE_S)
-    victim = await service.holding("links")
+    victim = await service.choose_victim()
     async with service.traffic():
         victim.kill()
     await service.serves_everybody()
@@ -302,8 +324,7 @@ async def a_replica_is_killed(service: Service) -> None:
 
 async def a_replica_freezes(service: Service) -> None:
     assert service.provider.overlaps == []
-    await service.set_lease_ttl(SHORT_LEASE_S)
-    victim = await service.holding("links")
+    victim = await service.choose_victim()
     async with service.traffic():
         victim.process.send_signal(signal.SIGSTOP)
     await service.serves_everybody()
@@ -397,16 +418,14 @@ def test_no_event_is_lost_or_doubled_and_no_customer_disturbs_another(tmp_path: 
                 began_s = time.monotonic()
                 await step(service)
                 await service.catches_up()
+                service.verify_new_webhooks()
                 print(f"{step.__name__}: {time.monotonic() - began_s:.1f} s")  # noqa: T201
 
             provider = service.provider
             assert provider.overlaps == []
             assert all(provider.connects[account] > 2 for account in SHORT_LIVED)
             for account in service.linked - {DEAD_RECEIVER}:
-                verify = Webhook(secret_of(account)).verify
-                events = {
-                    headers["webhook-id"]: verify(body, headers)["data"] for headers, body in provider.webhooks[account]
-                }
+                events = dict(service.verified[account])
                 assert sorted(events.values(), key=lambda event: event["seq"]) == provider.events[account]
 
     asyncio.run(scenario())
