@@ -11,6 +11,7 @@ from pydrm.agent.health.self_check import SelfCheck
 from pydrm.core.decide.placement import placement
 from pydrm.manager.lifecycle.handover import Handover
 from pydrm.testing.simulation import SimulatedCluster
+from pydrm.testing.simulation.held import held_by
 from tests.simulation.build import CLUSTERS, holding, loads
 from tests.simulation.rows import holder
 
@@ -109,6 +110,28 @@ def test_stop_in_progress_ends_and_the_node_is_restarted(monkeypatch, seconds):
 
     cluster.settle()
     cluster.stay_at_rest(20.0)
+
+    assert cluster.verify() == []
+    assert loads(cluster) == [2, 2, 2]
+
+
+def test_node_that_restarts_late_has_time_to_get_its_resources(monkeypatch):
+    """If nodes differ, the judge cannot tell from the loads that a rebalance is due."""
+
+    def set_up(manager, host):
+        for kind in ("held", f"only_{host.name}"):
+            manager.handler(kind, held_by(host, host._third_party, host.random, host.clock), guarded=True)
+
+    cluster = SimulatedCluster(1, even_after=0.5, set_up=set_up)
+    CLUSTERS.append(cluster)
+    cluster.run(3.0)
+    for number in range(6):
+        cluster.add(Resource(f"r{number}", kind="held"), via="a")
+    cluster.run(1.0)
+    delay_handovers(monkeypatch, 10.0)
+    cluster.stop("a")
+
+    cluster.settle()
 
     assert cluster.verify() == []
     assert loads(cluster) == [2, 2, 2]
