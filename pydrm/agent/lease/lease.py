@@ -17,9 +17,8 @@ different nodes are never compared. The protocol compares durations on clocks wh
              each attempt has its own count and its own recorded time. A Join is renewal 0 under the same rule; each
              attempt has its own nonce.
     Rule 2.  Only a healthy node renews. A node that can't reach the leader, lags in applying the log, or has an
-             unresponsive application couldn't learn that it lost a resource, so it must let its lease expire. So must
-             a node whose link to the leader is too slow to keep resources open, if other nodes could hold them: its
-             renewals would prevent a failover. Omitting a renewal is always safe, because any renewal may be lost.
+             unresponsive application couldn't learn that it lost a resource, so it must let its lease expire. Omitting
+             a renewal is always safe, because any renewal may be lost. `slow_link` omits more of them.
     Rule 3.  The lease is valid while now < deadline, computed at each point of use. There is no flag, which would have
              to be cleared in time.
     Rule 4.  A lease that ran out is fenced: all its handles are force-closed. Only a renewal recorded after the fencing
@@ -40,7 +39,6 @@ from collections.abc import Callable
 
 import msgspec
 
-from pydrm.agent.lease.failover import Movable
 from pydrm.core.commands.nodes import Join, Renew
 from pydrm.core.commands.request import Command
 from pydrm.core.decide.protocol import PROTOCOL
@@ -59,14 +57,7 @@ _FAST_RENEWAL_FRACTION = 1 / 40
 _JOIN_RETRY_S = 0.2
 # A renewal may be this late without any handler being cancelled. That covers the slack, an election (0.6 s at most,
 # unless the vote is split) and the commit.
-_LATE_S = 0.95
-# A renewal takes less than this fraction of the ttl even at the longest supported round trip.
-_LATE_RENEWAL_FRACTION = 1 / 6
-# With packet loss the delay varies, and a single renewal postpones the failover by a lease. So a link that was too slow
-# counts as such for this many leases, unless it is fast enough for renewals to be on time.
-_SLOW_TTLS = 2
-# Two early closes within this many leases are reported as a problem.
-_REPEATED_CLOSE_TTLS = 5
+LATE_S = 0.95
 
 
 def margin_s(ttl_s: float) -> float:
@@ -79,9 +70,14 @@ def margin_s(ttl_s: float) -> float:
     return max(0.15 * ttl_s, 0.3)
 
 
+def renewal_limit_s(ttl_s: float) -> float:
+    """Return how long a renewal may take before the previous one has run out."""
+    return ttl_s - margin_s(ttl_s) - ttl_s / _RENEWALS_PER_TTL
+
+
 def notice_s(ttl_s: float) -> float:
     """Return how long before the lease expires unguarded handlers are cancelled; see `EarlyClose`."""
-    notice = min(ttl_s / 3, ttl_s - margin_s(ttl_s) - ttl_s / _RENEWALS_PER_TTL - _LATE_S)
+    notice = min(ttl_s / 3, renewal_limit_s(ttl_s) - LATE_S)
     # A handler that is cancelled at the deadline has half the margin, so less than that gains nothing.
     return notice if notice > margin_s(ttl_s) / 2 else 0.0
 
@@ -145,12 +141,7 @@ class _Renewal(msgspec.Struct):
 
 
 class LeaseRenewer:
-    """
-    Creates this node's joins and renewals, and detects when its lease expires.
-
-    Attributes:
-        is_too_slow: Whether it creates none for now, because of the link to the leader.
-    """
+    """Creates this node's joins and renewals, and detects when its lease expires."""
 
     def __init__(
         self,
@@ -160,19 +151,15 @@ class LeaseRenewer:
         address: str,
         new_nonce: Callable[[], str],
         role: Role = Role.VOTER,
-        movable: Callable[[float], Movable] = lambda now: Movable.ALL,
     ) -> None:
-        """*movable* is called with the current time, and only while the link to the leader is too slow."""
         self.failure: DrmError | None = None
         self.waits_for = ""
-        self.is_too_slow = False
         self.directory = ""
         self._lease = lease
         self._node = node
         self.address = address
         self._role = role
         self._new_nonce = new_nonce
-        self._movable = movable
         self._joins: dict[str, float] = {}
         self._join_at = float("-inf")
         self._renewals: dict[int, _Renewal] = {}
@@ -181,9 +168,6 @@ class LeaseRenewer:
         self._joins_others = False
         self._passed_at = math.inf  # when another node's renewal was first applied since this node's last one
         self._lag_s = 0.0  # from the last renewal until it was applied
-        self._slow_since = math.inf  # since when the link has been too slow for unguarded handlers
-        self._too_slow_until = -math.inf
-        self._early_closes_at = (-math.inf, -math.inf)  # the last two under a lease that stayed valid
         self._count = 0
         self._fenced_at: float | None = None
         # The recorded time and the ttl of the renewal that the lease is based on.
@@ -196,6 +180,20 @@ class LeaseRenewer:
         """When the expiry of the lease was detected, or None while it is valid."""
         return self._fenced_at
 
+    @property
+    def ttl_s(self) -> float:
+        """The ttl of the renewal that the lease is based on."""
+        return self._ttl_s
+
+    @property
+    def has_resigned(self) -> bool:
+        return self._resigned
+
+    def renewal_s(self, now: float) -> float:
+        """Return how long a renewal takes at present."""
+        oldest = next(iter(self._renewals.values()), None)
+        return max(self._lag_s, now - oldest.recorded) if oldest else self._lag_s
+
     def resign(self) -> None:
         """Stop joining and renewing."""
         self._resigned = True
@@ -205,34 +203,18 @@ class LeaseRenewer:
         if self._renewals:
             self._renewed_at = -math.inf
 
-    def is_late(self, now: float) -> bool:
-        """Return whether the lease was lost, or renewals take unusually long."""
-        if self._resigned:
-            return False
-        return self._fenced_at is not None or self._renewal_s(now) > _LATE_RENEWAL_FRACTION * self._ttl_s
-
-    def keeps_closing(self, now: float) -> bool:
-        """Return whether renewals keep arriving in time for the lease, but too late for unguarded handlers."""
-        return now - self._early_closes_at[0] < _REPEATED_CLOSE_TTLS * self._ttl_s
-
-    def due(
-        self, now: float, state: State, *, up_to_date_at: float, app_responds: bool, delay_s: float = 0.0
-    ) -> Command | None:
-        """
-        Return the Join or Renew to propose now, if any. Propose it at once and only once.
-
-        *delay_s* is the current round-trip time to the leader; 0 if unknown.
-        """
+    def may_renew(self, now: float, state: State, *, up_to_date_at: float, app_responds: bool) -> bool:
+        """Return whether this node still wants a lease, and is healthy enough for one (rule 2)."""
         if self._resigned or self.failure is not None or state.settings is None:
+            return False
+        return now - up_to_date_at <= state.settings.lease_ttl_ms / 1000 / 2 and app_responds
+
+    def due(self, now: float, state: State, *, up_to_date_at: float, app_responds: bool) -> Command | None:
+        """Return the Join or Renew to propose now, if any. Propose it at once and only once."""
+        if not self.may_renew(now, state, up_to_date_at=up_to_date_at, app_responds=app_responds):
             return None
+        assert state.settings is not None
         ttl_ms = state.settings.lease_ttl_ms
-        if now - up_to_date_at > ttl_ms / 1000 / 2 or not app_responds:
-            return None  # rule 2
-        if self._is_too_slow(now, delay_s, now - up_to_date_at, ttl_ms / 1000):
-            self._too_slow_until = now + _SLOW_TTLS * ttl_ms / 1000
-        self.is_too_slow = now < self._too_slow_until and delay_s > _LATE_RENEWAL_FRACTION * ttl_ms / 1000
-        if self.is_too_slow:
-            return None
         if self._lease.incarnation == 0:
             return self._join(now, state, ttl_ms)
         if now < min(self._renew_at, self._renewed_at + min(self._ttl_s, ttl_ms / 1000) / _RENEWALS_PER_TTL):
@@ -303,8 +285,6 @@ class LeaseRenewer:
             self._joins_others |= since_s > self._ttl_s / _RENEWALS_PER_TTL / 2
             self._passed_at = min(self._passed_at, now)
             return Step.NOTHING
-        if self._lease.valid(now) and self._lease.closed_early_at > self._applied_at:
-            self._early_closes_at = (self._early_closes_at[1], now)
         self._applied_at = now
         renewal = self._renewals.pop(command.count, None)
         for older in [count for count in self._renewals if count < command.count]:
@@ -355,35 +335,6 @@ class LeaseRenewer:
         elif mine:
             steps.append(self._fail(Superseded(f"another process has joined as {self._node}", reason="superseded")))
         return steps
-
-    def _renewal_s(self, now: float) -> float:
-        """Return how long a renewal takes at present."""
-        oldest = next(iter(self._renewals.values()), None)
-        return max(self._lag_s, now - oldest.recorded) if oldest else self._lag_s
-
-    def _is_too_slow(self, now: float, delay_s: float, backlog_s: float, ttl_s: float) -> bool:
-        """
-        Return whether the link to the leader keeps this node's resources closed (rule 2).
-
-        A slow link alone isn't enough; the node must have closed resources too. Each limit is a little below the
-        delay that causes this. After an early close the node waits for another ttl, as guarded handlers still run.
-
-        Giving up also closes the resources that no other node can take. If there are any, the delay must be so long
-        that each renewal arrives after the lease has run out.
-        """
-        self._slow_since = min(self._slow_since, now) if delay_s > max(ttl_s / 4, 0.8 * _LATE_S) else math.inf
-        has_given_up = self.is_too_slow and not self._lease.incarnation  # so it has no recent renewal to compare with
-        if not has_given_up and delay_s + backlog_s < 2 / 3 * self._renewal_s(now):
-            return False  # the commit is slow too, so no other node would do better
-        has_lost_lease = self._fenced_at is not None and delay_s > ttl_s / 2
-        if not has_lost_lease and self._lease.closed_early_at <= self._slow_since + ttl_s:
-            return False
-        movable = self._movable(now)
-        if movable is Movable.NONE:
-            self._too_slow_until = -math.inf
-        if movable is Movable.SOME:
-            return has_lost_lease and delay_s > ttl_s - margin_s(ttl_s) - ttl_s / _RENEWALS_PER_TTL
-        return movable is Movable.ALL
 
     def _run_from(self, recorded: float, ttl_s: float) -> None:
         self._recorded = recorded

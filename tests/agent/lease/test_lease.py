@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from pydrm.agent.leader.leases import LeaseWatch
 from pydrm.agent.lease import lease as lease_rule
 from pydrm.agent.lease.lease import Lease, LeaseRenewer, Step, margin_s
+from pydrm.agent.lease.slow_link import Movable, SlowLink
 from pydrm.core.codec import encode_request
 from pydrm.core.commands.nodes import Expire, Join, Renew, Resign
 from pydrm.core.commands.request import Command, Request
@@ -748,9 +749,12 @@ def test_snapshot_with_another_process_of_the_same_name_stops_the_node():
 def test_too_slow_link_must_be_fast_or_stay_better(now: float, delay_s: float, renews: bool):
     """With packet loss, a renewal at each short improvement would postpone the failover."""
     holder = joined()
+    link = SlowLink("a", holder.lease, holder.keeper)
+    link.failover.movable = lambda *_: Movable.ALL
 
     def due(now: float, delay_s: float) -> Command | None:
-        return holder.keeper.due(now, holder.cluster.state, up_to_date_at=now, app_responds=True, delay_s=delay_s)
+        link.update(now, holder.cluster.state, (), delay_s, backlog_s=0)
+        return None if link.is_too_slow else holder.due(now)
 
     assert holder.keeper.over(103)
     assert due(103, 1.5) is None
