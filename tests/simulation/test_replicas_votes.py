@@ -12,7 +12,7 @@ from pydrm.testing.simulation.disk import SimDisk
 from pydrm.testing.simulation.replicas import SimulatedReplicas
 from tests.simulation import plants
 from tests.simulation.build import CLUSTERS
-from tests.simulation.deployments import LOST, aged, assert_healed, deployed
+from tests.simulation.deployments import LOST, TTL_S, aged, assert_healed, deployed
 from tests.simulation.replicas import all_held, followers, outcome, status, until
 
 NEVER_S = 10_000.0
@@ -104,6 +104,21 @@ def test_voter_stops_right_after_another_has_died():
     cluster.power_cut(dead)
     cluster.delete(dead)
     cluster.stop(stopping)
+
+    assert_healed(cluster)
+
+
+def test_voter_that_is_cut_off_keeps_its_vote_if_another_dies_before_its_lease_expires():
+    """On its return it would commit its own removal, and leave the dead one as half of the quorum."""
+    cluster = aged(deployed(pods=4))
+    absent, dead = followers(cluster)
+
+    cluster.partition(sorted(cluster.nodes.keys() - {absent}))
+    cluster.run(TTL_S - 0.6)
+    cluster.power_cut(dead)
+    cluster.delete(dead)
+    cluster.run(2.0)
+    cluster.heal()
 
     assert_healed(cluster)
 
