@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from pydrm.agent.budgets import reconnect_spread as losses
+from pydrm.agent.budgets import reconnect_spread
 from pydrm.agent.budgets.host_health import HostHealth
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.outages import CONFIRM_S
@@ -137,7 +137,7 @@ def test_broken_resource_is_not_retried_whenever_another_reconnects() -> None:
 
 @pytest.mark.parametrize("how", ["a takeover", "a handoff"])
 def test_takeover_opens_immediately_while_reconnects_are_spread_out(how: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(losses, "SPREAD_S", 1e6)
+    monkeypatch.setattr(reconnect_spread, "SPREAD_S", 1e6)
 
     async def scenario() -> None:
         agents, actor, breaks = AgentCluster(), Actor(), asyncio.Event()

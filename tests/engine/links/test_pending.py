@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from pydrm.engine.links import pending as lobby
+from pydrm.engine.links import pending
 from pydrm.engine.links.pending import PendingConnections
 from tests.engine.loops import on_a_loop
 
@@ -32,7 +32,7 @@ def arrive(room: PendingConnections, *hosts: str, now: float = 0.0) -> list[Gues
 
 @pytest.fixture(autouse=True)
 def small(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(lobby, "_PENDING_MAX", 4)
+    monkeypatch.setattr(pending, "_PENDING_MAX", 4)
 
 
 @on_a_loop
@@ -70,7 +70,7 @@ async def test_dialled_connections_are_not_counted_and_never_closed_for_others()
 @on_a_loop
 async def test_each_connection_has_one_overall_deadline(monkeypatch: pytest.MonkeyPatch):
     """A connection that leaves before its deadline is not aborted."""
-    monkeypatch.setattr(lobby, "_HANDSHAKE_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(pending, "_HANDSHAKE_TIMEOUT_S", 0.01)
     room = PendingConnections()
     stays, leaves = arrive(room, "a", "b")
     room.leave(leaves)

@@ -14,7 +14,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pydrm.engine.links import rpc as post_module
+from pydrm.engine.links import rpc
 from pydrm.engine.links.frames import Append, RpcChunk
 from pydrm.engine.links.rpc import (
     CHUNK_BYTES_MAX,
@@ -215,7 +215,7 @@ async def test_the_queue_for_a_slow_peer_is_bounded():
 
 @on_a_loop
 async def test_pending_calls_to_an_unresponsive_node_are_bounded(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(post_module, "OUTSTANDING_MAX", 5)
+    monkeypatch.setattr(rpc, "OUTSTANDING_MAX", 5)
     wires = Wires("a", "b")
     b = wires.offices["b"]
     b.silent = True

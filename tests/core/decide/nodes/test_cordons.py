@@ -7,8 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from pydrm.core.commands.nodes import Cordon, Uncordon
-from pydrm.core.decide.placement import placement
-from pydrm.core.decide.placement import stop_plan as departure
+from pydrm.core.decide.placement import placement, stop_plan
 from pydrm.core.decide.placement.candidates import Candidates
 from pydrm.core.sections import Section
 from pydrm.core.snapshot import take
@@ -188,7 +187,7 @@ def test_removed_resource_is_not_counted_in_a_departure(monkeypatch: pytest.Monk
     """A request thread reads the state while the engine modifies it."""
     built = timed_cluster(3, resources=9)
     mine = [resource for resource, node in built.held().items() if node == "a"]
-    held = departure._held
+    held = stop_plan._held
 
     def one_is_removed_then(state: State, node: str) -> list[Assignment]:
         found = held(state, node)
@@ -196,9 +195,9 @@ def test_removed_resource_is_not_counted_in_a_departure(monkeypatch: pytest.Monk
         built.release(mine[0])
         return found
 
-    monkeypatch.setattr(departure, "_held", one_is_removed_then)
+    monkeypatch.setattr(stop_plan, "_held", one_is_removed_then)
 
-    leaving = departure.departure(built.state, "a")
+    leaving = stop_plan.departure(built.state, "a")
 
     assert sorted(one.assignment.resource for one in leaving) == mine[1:]
 
@@ -220,9 +219,9 @@ def test_uncordon_is_safe_while_another_thread_selects_a_node():
 
 def test_plan_tolerates_records_that_another_thread_has_removed():
     built = timed_cluster(resources=1)
-    assignment, blockers = built.assignment("r0000"), departure.Blockers(built.state, built.holder("r0000"))
+    assignment, blockers = built.assignment("r0000"), stop_plan.Blockers(built.state, built.holder("r0000"))
     built.apply(remove("r0000"))
     built.settle()
 
     assert blockers.to(assignment) == "it has just been removed"
-    assert not departure.drain_continues(built.state, "forgotten")
+    assert not stop_plan.drain_continues(built.state, "forgotten")

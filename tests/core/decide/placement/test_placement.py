@@ -12,7 +12,7 @@ from pydrm.core.commands.handles import HandleReport, Report
 from pydrm.core.commands.nodes import Expire
 from pydrm.core.commands.resources import EndQuarantine, PauseResources, Place, RemoveResources
 from pydrm.core.decide.draft import Draft
-from pydrm.core.decide.placement import rebalance as evening_out
+from pydrm.core.decide.placement import rebalance
 from pydrm.core.decide.placement.candidates import Candidates
 from pydrm.core.decide.placement.loads import distribute
 from pydrm.core.decide.placement.placement import unfinished
@@ -403,7 +403,7 @@ def test_command_does_not_rescan_unmovable_resources(monkeypatch: pytest.MonkeyP
     assert checked_at == []
 
 
-class LooksThroughAll(evening_out._Movable):
+class LooksThroughAll(rebalance._Movable):
     """A replacement for `_Movable` that scans for movable resources of each weight, as older versions do."""
 
     def __init__(self, state: State, draft: Draft, node: str, candidates: Candidates, shares) -> None:
@@ -443,7 +443,7 @@ def test_cached_scan_moves_the_same_resources_as_a_full_scan(monkeypatch: pytest
         twin = State()
         for request, outcome in log.go_on(1000):
             with pytest.MonkeyPatch.context() as patch:
-                patch.setattr(evening_out, "_Movable", LooksThroughAll)
+                patch.setattr(rebalance, "_Movable", LooksThroughAll)
                 assert apply(twin, request).changes == outcome.changes, f"seed {seed}"
             assert twin.digest == log.state.digest, f"seed {seed}"
             changed = [change for change in outcome.changes if isinstance(change, AssignmentChanged)]
