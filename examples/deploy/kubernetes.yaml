@@ -1,4 +1,4 @@
-# Three named voters with volumes, and a web app whose pods are non-voting nodes.
+# Three named voters with volumes, and a web app whose pods are non-voting nodes. Requires Kubernetes 1.30.
 #
 #   kubectl create secret generic orders --from-literal=admin.token="$(openssl rand -hex 32)"
 #   kubectl apply -f examples/deploy/kubernetes.yaml
@@ -85,8 +85,14 @@ spec:
               part: voter
       containers:
         - name: node
-          image: orders
+          image: orders:1
           command: ["pydrm", "run", "--app", "callbacks:set_up"]
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop: [ALL]
+            seccompProfile:
+              type: RuntimeDefault
           env:
             - name: PYDRM_CONFIG
               value: /etc/orders/pydrm.toml
@@ -103,6 +109,13 @@ spec:
               containerPort: 8001
             - name: probes
               containerPort: 8002
+          # Allows five minutes for the imports, which are slow on a busy machine.
+          startupProbe:
+            httpGet:
+              path: /livez
+              port: probes
+            periodSeconds: 2
+            failureThreshold: 150
           # Fails when the node has failed.
           livenessProbe:
             httpGet:
@@ -174,7 +187,8 @@ spec:
         app: orders
         part: web
     spec:
-      terminationGracePeriodSeconds: 30
+      # preStop plus 30 s.
+      terminationGracePeriodSeconds: 35
       # Otherwise Python is PID 1, and ignores a SIGTERM that arrives while it is still importing.
       shareProcessNamespace: true
       securityContext:
@@ -182,8 +196,19 @@ spec:
         fsGroup: 10001
       containers:
         - name: web
-          image: orders
+          image: orders:1
           command: ["uvicorn", "web:app", "--host", "0.0.0.0", "--port", "8000"]
+          # Keeps serving until the Service has stopped sending requests here.
+          lifecycle:
+            preStop:
+              sleep:
+                seconds: 5
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop: [ALL]
+            seccompProfile:
+              type: RuntimeDefault
           env:
             - name: PYDRM_CONFIG
               value: /etc/orders/pydrm.toml
@@ -202,6 +227,13 @@ spec:
               containerPort: 8001
             - name: probes
               containerPort: 8002
+          # Allows five minutes for the imports, which are slow on a busy machine.
+          startupProbe:
+            httpGet:
+              path: /livez
+              port: probes
+            periodSeconds: 2
+            failureThreshold: 150
           livenessProbe:
             httpGet:
               path: /livez

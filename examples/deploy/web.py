@@ -6,10 +6,14 @@ Its settings come from the file that PYDRM_CONFIG names, and from PYDRM_*.
 
 from __future__ import annotations
 
+import logging
+
 from callbacks import set_up
 from fastapi import FastAPI
 
 from pydrm import ResourceManager
+
+logging.basicConfig(level="INFO")
 
 drm = ResourceManager.load()
 set_up(drm)

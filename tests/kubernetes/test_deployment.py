@@ -121,7 +121,7 @@ class Orders:
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Orders]:
     directory = tmp_path_factory.mktemp("lab")
-    images = {"orders": DEPLOY}
+    images = {"orders:1": DEPLOY}
     for name, seconds in CRASHES_AFTER_S.items():
         images[name] = Path(shutil.copytree(DEPLOY, directory / f"image{seconds}"))
         crash = f"\nimport os, threading\nthreading.Timer({seconds}, os._exit, [1]).start()\n"
@@ -172,7 +172,7 @@ def test_two_containers_killed_at_once(orders: Orders) -> None:
 def test_worker_with_the_same_label_does_not_stop_the_healing(orders: Orders) -> None:
     replicas, before = orders.pods(), orders.foundings()
     environment = [{"configMapRef": {"name": "orders"}}]
-    container = {"name": "worker", "image": "orders", "command": ["sleep", "1000"], "envFrom": environment}
+    container = {"name": "worker", "image": "orders:1", "command": ["sleep", "1000"], "envFrom": environment}
     metadata = {"name": "worker", "labels": {"app": "orders"}}
     pod = {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {"containers": [container]}}
     orders.lab.kubectl("apply -f -", stdin=json.dumps(pod))
@@ -343,8 +343,8 @@ def test_command_from_the_status_ends_the_wait_for_crashing_pods(orders: Orders)
     orders.wait(lambda: sum(pod.starts >= 3 and not pod.is_running for pod in orders.pods()) == 3)
 
     orders.lab.kubectl("rollout undo deploy/orders")
-    orders.wait(lambda: any(pod.image == "orders" for pod in orders.pods()))
-    [good] = [pod for pod in orders.pods() if pod.image == "orders"]
+    orders.wait(lambda: any(pod.image == "orders:1" for pod in orders.pods()))
+    [good] = [pod for pod in orders.pods() if pod.image == "orders:1"]
     orders.wait(lambda: "run `pydrm init --replicas 1`" in good.get(PROBES_PORT, "/readyz")[1])
     orders.client(good).replicas.init(1)
 
