@@ -59,9 +59,11 @@ def failed_attempt(error: Exception, open_timeout_s: float, clock: Clock) -> Fai
 
 
 def is_unauthorized(error: Exception) -> bool:
-    """Return whether the server may have rejected the credentials, in the handshake or with a close code."""
+    """Return whether the server may have rejected the credentials, in the handshake or with a close frame."""
     if isinstance(error, ConnectionClosed):
-        return error.rcvd is not None and error.rcvd_then_sent is not False and error.rcvd.code in _UNAUTHORIZED_CODES
+        if error.rcvd is None or error.rcvd_then_sent is False:
+            return False
+        return error.rcvd.code in _UNAUTHORIZED_CODES or "expired" in error.rcvd.reason.lower()
     return isinstance(error, InvalidStatus) and error.response.status_code == HTTPStatus.UNAUTHORIZED
 
 

@@ -111,6 +111,27 @@ def test_an_expired_token_is_refreshed_and_is_no_failure(
     run(scenario)
 
 
+@pytest.mark.parametrize("code", [1000, 1007, 1011])
+def test_a_token_is_refreshed_if_the_server_accepts_and_then_closes_as_expired(code: int):
+    async def scenario(drm: ResourceManager, provider: Provider) -> None:
+        accept = provider.server.answer
+
+        async def answer(request: web.Request) -> web.StreamResponse:
+            if request.headers["Authorization"] == provider.valid:
+                return await accept(request)
+            socket = web.WebSocketResponse()
+            await socket.prepare(request)
+            await socket.close(code=code, message=b"token expired")
+            return socket
+
+        provider.server.answer, provider.valid = answer, "access-2"
+        await drm.add(resource("websocket", provider.server.url))
+
+        await until(lambda: "access-2" in provider.accepted)
+
+    run(scenario)
+
+
 @pytest.mark.parametrize("kind", ["poll", "webhook", "websocket"])
 def test_a_fresh_token_that_is_rejected_too_is_a_failure(kind: str):
     async def scenario(drm: ResourceManager, provider: Provider) -> None:
