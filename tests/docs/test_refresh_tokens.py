@@ -1,4 +1,4 @@
-"""The OAuth recipe and the login hook of `examples/linked_accounts` keep a link, however its tokens are replaced."""
+"""The login hook of `examples/linked_accounts` keeps a link, however its tokens are replaced."""
 
 import contextlib
 import re
@@ -11,7 +11,6 @@ from unittest.mock import Mock
 import pytest
 from aiohttp import web
 
-from tests.docs.pages import blocks
 from tests.real_kinds.cluster import with_cluster
 
 pytestmark = pytest.mark.slow
@@ -54,28 +53,21 @@ class Account:
         await self.sql("update links set refresh_token = :token", token=token)
 
 
-def recipe(account, url):
-    code = "\n".join(block.code for block in blocks("python") if block.page == "docs/expiring-credentials.md")
-    page = {"load_refresh_token": account.load, "save_refresh_token": account.save}
-    exec(code.replace("https://auth.example.com", url), page)
-    return page["on_connect"]
-
-
 def example(account, url):
     login = runpy.run_path(str(Path(__file__).parents[2] / "examples/linked_accounts/app.py"))["login"]
     login.__globals__.update(sql=account.sql, PROVIDER=url)
     return login
 
 
-@pytest.fixture(params=[recipe, example])
-def start(request, monkeypatch):
+@pytest.fixture
+def start(monkeypatch):
     """A function that returns a new account, and the hook that logs in to it."""
     for name, value in {"DATABASE_URL": "", "PROVIDER_URL": "", "PYDRM_CLUSTER": "docs", "PYDRM_NODE": "a"}.items():
         monkeypatch.setenv(name, value)
 
     async def start(cluster):
         account = Account(cluster.cleanups.enter_context(contextlib.closing(sqlite3.connect(":memory:"))))
-        return account, request.param(account, f"http://{await cluster.serve_http(account.respond)}")
+        return account, example(account, f"http://{await cluster.serve_http(account.respond)}")
 
     return start
 

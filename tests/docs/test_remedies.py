@@ -15,6 +15,7 @@ import pytest
 from aiohttp import web
 
 from pydrm import HttpPoll, HttpStream, Temporary, Webhook, Websocket
+from tests.docs.grants import grants_in_memory
 from tests.docs.pages import ROOT, blocks, imported_by
 from tests.handlers.webhook.deliveries import SECRET
 from tests.real_kinds.cluster import with_cluster
@@ -76,11 +77,11 @@ async def test_poll_that_logs_in_before_its_session_expires_is_never_rejected(cl
 
     url = f"http://{await cluster.serve_http(respond)}"
     drm = await cluster.start_node(lambda drm: None)
-    code = code_of("expiring-credentials", "def access_token") + code_of("expiring-credentials", "def on_request")
+    code = "".join(code_of("expiring-credentials", f"def {name}") for name in ("refresh", "access_token", "on_request"))
     code = code.replace("https://auth.example.com", url).replace("drm = ResourceManager.load()", "")
     if not is_applied:
         code = code.replace("request.rejected", "request.last_failure")
-    exec(code, page := {"drm": drm, "load_refresh_token": AsyncMock(return_value="r"), "resources": [], "ann": {}})
+    exec(code, page := {"drm": drm, "sql": grants_in_memory(ann="r"), "resources": [], "ann": {}})
     page["time"] = SimpleNamespace(time=cluster.clock.wall)
 
     await drm.add(HttpPoll("r", url=url, interval=120, on_request="oauth", values={"account": "ann"}))

@@ -1,0 +1,130 @@
+"""The steps of docs/existing-service.md, with its hook and its commands, on PostgreSQL."""
+
+import asyncio
+import contextlib
+import re
+
+import pytest
+from aiohttp import web
+
+from pydrm import HttpPoll, HttpStream, ResourceManager, Webhook, Websocket
+from pydrm.cli.main import main
+from pydrm.testing.ports import Ports
+from tests.docs.pages import ROOT
+from tests.docs.postgres_app import code_with, printed_pool
+from tests.handlers.http_server import site
+from tests.handlers.webhook.deliveries import SECRET
+from tests.servers import postgres
+from tests.waiting import until
+
+pytestmark = pytest.mark.slow
+
+PAGE = (ROOT / "docs/existing-service.md").read_text()
+[POLL_POSITION] = re.findall(r'`(\{"params".*?)`', PAGE)
+[REFRESH, FORCE] = sorted(set(re.findall(r"`pydrm (refresh.*?)`", PAGE)))
+FEEDS = ["7/poll", "7/socket", "7/stream"]
+
+
+class Provider:
+    """Records where each feed starts. Every feed then gets the next number, and the receiver responds with `status`."""
+
+    def __init__(self):
+        self.starts, self.connections, self.status, self.delivered = {}, 0, 503, []
+
+    async def respond(self, request):
+        if request.path == "/hook":
+            if self.status == 200:
+                self.delivered.append(await request.json())
+            return web.Response(status=self.status)
+        after = int(request.query.get("since") or request.headers["Last-Event-ID"])
+        self.starts.setdefault(f"7{request.path}", after)
+        if request.path == "/poll":
+            return web.json_response({"items": [], "last_id": after + 1})
+        self.connections += 1
+        try:
+            if request.path == "/socket":
+                await (response := web.WebSocketResponse()).prepare(request)
+                await response.send_json({"seq": after + 1})
+                await response.receive()
+            else:
+                await (response := web.StreamResponse(headers={"Content-Type": "text/event-stream"})).prepare(request)
+                await response.write(f"id: {after + 1}\ndata: x\n\n".encode())
+                await until(lambda: request.transport is None)
+            return response
+        finally:
+            self.connections -= 1
+
+
+def make_node(sql, url, **settings):
+    source = {"id": "accounts", "kind": "accounts", "poll": 600}
+    drm = ResourceManager.load(cluster="docs", node="a", lease_ttl=60, stall_timeout=60, sources=[source], **settings)
+
+    async def load_position(id):
+        [(position,)] = await sql("select position from accounts")
+        return eval(POLL_POSITION.replace("250", str(position))) if id == "7/poll" else str(position)
+
+    @drm.source("accounts")
+    class Accounts:
+        async def fetch_resources(self):
+            hook = Webhook("hook-7", url=f"{url}hook", topics="7.#", secret=SECRET, allow=["127.0.0.1/32"])
+            socket_url, json = url.replace("http", "ws") + "socket?since={checkpoint}", {"decode": "json"}
+            feeds = [
+                Websocket("7/socket", url=socket_url, checkpoint_field="seq", checkpoint_start="0", **json),
+                HttpStream("7/stream", url=f"{url}stream"),
+                HttpPoll("7/poll", url=f"{url}poll", interval=0.2, next_request="cursor", **json),
+            ]
+            return [hook, *feeds] if await sql("select 1 from accounts where runs_on = 'pydrm'") else [hook]
+
+    page = {"drm": drm, "sql": sql, "load_position": load_position, "Response": object, "HttpPoll": HttpPoll}
+    exec(code_with("OURS = ") + code_with("def cursor("), page)
+    return drm
+
+
+def test_account_moves_in_both_directions(tmp_path, monkeypatch):
+    provider = Provider()
+
+    async def pydrm(command):
+        assert await asyncio.to_thread(main, command.split()) == 0
+
+    async def scenario(sql, url, admin):
+        async def move(target, position):
+            for _ in range(2):  # as after an interruption
+                await sql("update accounts set runs_on = 'nobody'")
+                await pydrm(FORCE)
+            await until(lambda: not any(map(drm.resource, FEEDS)) and not provider.connections)
+            provider.starts.clear()
+            await sql("update accounts set runs_on = %s, position = %s", [target, position])
+            await pydrm(REFRESH)
+            expected = dict.fromkeys(FEEDS if target == "pydrm" else [], position)
+            await until(lambda: provider.starts.keys() == expected.keys())
+            assert provider.starts == expected
+
+        await sql("create table accounts as select 7 as id, 'old' as runs_on, 0 as position")
+        async with make_node(sql, url, admin=admin, data_dir=tmp_path / "a") as drm:
+            await move("pydrm", 10)
+            await drm.publish("7.orders", {"number": 1})
+            await move("old", 20)
+            await move("pydrm", 30)
+
+        await sql("update accounts set runs_on = 'old'")
+        await until(lambda: not provider.connections)
+        provider.starts.clear()
+        provider.status = 200
+        async with make_node(sql, url, admin=admin, data_dir=tmp_path / "a") as drm:
+            await until(lambda: all("runs elsewhere" in drm.resource(id)["detail"] for id in FEEDS))
+            await drm.reconnect("hook-7")
+            await until(lambda: provider.delivered == [{"number": 1}])
+            assert provider.starts == {}
+            await move("pydrm", 40)
+
+    async def run(database, admin):
+        pool, sql = printed_pool(database)
+        async with pool, site() as server:
+            server.answer = provider.respond
+            await scenario(sql, server.url, admin)
+
+    with contextlib.ExitStack() as stack:
+        port = stack.enter_context(postgres(tmp_path)).port
+        admin = f"127.0.0.1:{stack.enter_context(Ports()).reserve()}"
+        monkeypatch.setenv("PYDRM_ADMIN", admin)
+        asyncio.run(run(f"postgresql://postgres@127.0.0.1:{port}/postgres", admin))
