@@ -1,8 +1,9 @@
 """
-A small app with an embedded node: websockets, a poll and a webhook. Copy it to start your own.
+A small app with an embedded node: websockets, a poll and a webhook.
 
 Every replica runs this file, and `python examples/cluster.py` starts several. A replica reads its name, peers and
-data directory from PYDRM_* variables or from the file in PYDRM_CONFIG; see docs/configuration.md.
+data directory from PYDRM_* variables or from the file in PYDRM_CONFIG; see docs/configuration.md. cluster.py also
+sets FEED_URL, PRICE_URL, WEBHOOK_URL and WEBHOOK_SECRET for its fake third party.
 """
 
 import asyncio
