@@ -146,6 +146,13 @@ def test_a_nightly_job_skips_and_repeats_no_night_when_its_node_leaves() -> None
 
 
 @pytest.mark.slow
+def test_minutely_job_runs_once_for_each_due_time() -> None:
+    due = [float(line.split()[1]) for line in printed("minutely.py", "--runs", "3", "--every", "1")]
+
+    assert due == [due[0], due[0] + 1, due[0] + 2]
+
+
+@pytest.mark.slow
 def test_a_second_manager_takes_its_share_until_it_stops() -> None:
     with Ports() as ports, contextlib.ExitStack() as ends:
         variables = ends.enter_context(without_warnings("first_manager.py", "second_manager.py"))

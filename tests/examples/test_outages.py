@@ -16,7 +16,7 @@ import pytest
 from aiohttp import web
 from websockets.asyncio.server import serve
 
-from examples import events, exchange, first_manager, lines, nightly, ticker
+from examples import events, exchange, first_manager, lines, minutely, nightly, ticker
 from pydrm import Resource, ResourceManager
 from pydrm.testing.ports import Ports
 from tests.libraries import client_library
@@ -228,6 +228,23 @@ async def run_mqtt(world):
 
     world.monkeypatch.setattr(client_library("paho.mqtt.client", "aiomqtt"), "time_func", world.clock.now)
     await hold(importlib.import_module("examples.mqtt").register, "mqtt", server, topic="sensors/#")
+
+
+async def run_minutely(world):
+    async def server(reader, writer):
+        writer.write(b"done\n")
+
+    def register(drm, received):
+        @drm.handler("minutely")
+        async def handler(hold):
+            async def act(due, token):
+                reader, writer = await asyncio.open_connection("127.0.0.1", hold.resource["port"])
+                with contextlib.closing(writer):
+                    await reader.readuntil(b"\n")
+
+            await minutely.hold_minutely(hold, act, period_s=2)
+
+    await hold(register, "minutely", server)
 
 
 async def run_nightly(world):

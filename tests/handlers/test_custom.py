@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import math
 import random
-import re
 from collections.abc import Awaitable, Callable
 from math import ceil
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from examples.minutely import hold_minutely
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.kind import Kind, is_guarded
 from pydrm.core.codec import decode_checkpoint
@@ -319,39 +317,29 @@ def test_a_class_may_check_definitions_before_they_are_added() -> None:
 
 # --- what acts at its time -------------------------------------------------------------------------------------------
 
-PAGE = Path(__file__).parents[2] / "docs" / "custom-kinds.md"
-[MINUTELY] = [code for code in re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL) if "minutely" in code]
 MINUTE_S = 0.2
 
 
-def minutely(acts: list[float], clock: VirtualTime) -> Kind:
-    """The example from docs/custom-kinds.md, with shorter minutes."""
+def minutely(acts: list[float]) -> Kind:
+    """The handler of examples/minutely.py, with shorter minutes."""
 
     async def act(due: float, token: int) -> None:
         acts.append(due)
         await asyncio.sleep(0.05)
 
-    class Drm:
-        def handler(self, name: str) -> Callable[[object], object]:
-            return lambda function: function
+    async def handler(hold: Hold) -> None:
+        await hold_minutely(hold, act, period_s=MINUTE_S, patience_s=0)
 
-    names: dict[str, Any] = {
-        "asyncio": asyncio,
-        "math": math,
-        "time": SimpleNamespace(time=clock.wall),
-        "drm": Drm(),
-        "act": act,
-    }
-    exec(MINUTELY.replace("60", str(MINUTE_S)).replace("0.5", "0"), names)
-    return kind(names["minutely"])
+    return kind(handler)
 
 
-def test_scheduled_action_example_runs_once_per_due_time() -> None:
+def test_scheduled_action_example_runs_once_per_due_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """The next holder continues after the last one's watermark, and saves its own position at the end."""
 
     async def scenario(clock: VirtualTime) -> None:
+        monkeypatch.setattr("examples.minutely.time", SimpleNamespace(time=clock.wall))
         acts: list[float] = []
-        former = Held(minutely(acts, clock), RESOURCE)
+        former = Held(minutely(acts), RESOURCE)
         await until(lambda: len(acts) == 3)
         former.stop_saving()
         await until(lambda: len(former.raised) == 4)
@@ -360,7 +348,7 @@ def test_scheduled_action_example_runs_once_per_due_time() -> None:
         assert former.checkpoint is not None
         assert decode_checkpoint(former.checkpoint) == former.raised[3]
 
-        in_the_midst = Held(minutely(acts, clock), RESOURCE, token=9)
+        in_the_midst = Held(minutely(acts), RESOURCE, token=9)
         begun = len(acts)
         await until(lambda: len(acts) > begun)
         await in_the_midst.release()
@@ -368,7 +356,7 @@ def test_scheduled_action_example_runs_once_per_due_time() -> None:
         assert decode_checkpoint(in_the_midst.checkpoint) > acts.pop()
 
         after_death = Held(
-            minutely(acts, clock), RESOURCE, token=8, checkpoint=at_its_death, watermark_us=ceil(former.raised[3] * 1e6)
+            minutely(acts), RESOURCE, token=8, checkpoint=at_its_death, watermark_us=ceil(former.raised[3] * 1e6)
         )
         await until(lambda: len(acts) == 5)
         await after_death.release()
