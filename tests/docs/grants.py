@@ -10,8 +10,8 @@ from tests.docs.pages import blocks
 DIALECT = {"%s": "?", "interval '1 minute'": "60", "= default": "= 0", "'epoch'": "0"}
 
 
-def grants_in_memory(**refresh_tokens):
-    """Return a `sql` function for a database with these accounts."""
+def grants_in_memory(now=time.time, **refresh_tokens):
+    """Return a `sql` function for a database with these accounts, and the clock *now*."""
     content = None
 
     def execute(statement, values=()):
@@ -21,7 +21,7 @@ def grants_in_memory(**refresh_tokens):
         with contextlib.closing(sqlite3.connect(":memory:", isolation_level=None)) as database:
             if content:
                 database.deserialize(content)
-            database.create_function("now", 0, time.time)
+            database.create_function("now", 0, now)
             rows = database.execute(statement, values).fetchall()
             content = database.serialize()
         return rows

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+from unittest.mock import Mock
 
 import pytest
 from aiohttp import web
@@ -40,7 +41,8 @@ class World:
         self.statements, self.responds = 0, asyncio.Event()
         self.responds.set()
         code = code_with("def refresh(").replace("drm = ResourceManager.load()", "") + code_with("def access_token")
-        code = code.replace("timeout(9)", f"timeout({patience_s})").replace("Timeout(8)", f"Timeout({PATIENCE_S})")
+        code = code.replace("timeout(9)", f"timeout({patience_s})").replace("Timeout(30)", f"Timeout({PATIENCE_S})")
+        self._holds = {}
         self._nodes = [{"sql": self._sql} for _ in range(3)]
         for node in self._nodes:
             exec(code.replace("https://auth.example.com/", address), node)
@@ -66,7 +68,8 @@ class World:
     async def log_in(self, number=0, *, rejected=False, account="ann"):
         """Return the token and its lifetime for one of the resources, which are spread over the nodes."""
         resource = Resource(f"{account}-{number}", kind="any", account=account)
-        return await self._nodes[number % 3]["access_token"](resource, rejected)
+        hold = self._holds.setdefault(resource.id, Mock(resource=resource))
+        return await self._nodes[number % 3]["access_token"](hold, rejected)
 
     async def tokens(self, **options):
         """Return the distinct tokens that six concurrent resources get."""
