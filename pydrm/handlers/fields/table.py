@@ -17,7 +17,6 @@ the resource is added, and shown in its detail while it is open.
 
 from __future__ import annotations
 
-import difflib
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cache, lru_cache
@@ -29,6 +28,7 @@ from pydrm.core.codec import canonical
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.handlers.fields.reader import COMMON_FIELDS, FieldReader, InvalidField, Read
 from pydrm.handlers.fields.template import FIELD_PREFIX, TemplateError, fields_in
+from pydrm.handlers.fields.typos import intended_field
 from pydrm.kinds.described import DescribedResource, fields_of, is_argument
 from pydrm.kinds.http_poll import HttpPoll
 from pydrm.kinds.http_stream import HttpStream
@@ -47,8 +47,6 @@ _TEMPLATE_FIELDS = (
     *("username", "password", "channels", "patterns", "sharded", "streams", "start"),
 )
 
-# The minimum similarity, according to `difflib`, for a name to count as a typo.
-_TYPO_RATIO = 0.8
 # Each possible typo costs a search through all fields.
 _TYPOS_MAX = 20
 
@@ -159,7 +157,7 @@ class FieldTable:
             elif name in foreign:
                 if not is_in_template(resource, name):
                     yield f"{name!r} is a field of {foreign[name]} and not of {resource.kind}, which ignores it"
-            elif typos < _TYPOS_MAX and (suggestion := _suggestion(name, self.lenient)):
+            elif typos < _TYPOS_MAX and (suggestion := intended_field(name, self.lenient, resource.fields)):
                 typos += 1
                 if not is_in_template(resource, name):
                     yield f"ignoring unknown field {name!r}; did you mean {suggestion!r}?"
@@ -176,12 +174,18 @@ def is_in_template(resource: Resource, name: str) -> bool:
     shown = repr(resource.fields)
     if f"{{{name}}}" not in shown and f"{{{FIELD_PREFIX}{name}}}" not in shown:
         return False
+    return name in fields_in_templates(resource)
+
+
+def fields_in_templates(resource: Resource) -> set[str]:
+    """Return the names of the fields that the templates of *resource* insert."""
     templates = ("proxy",) if resource.kind == Webhook.KIND else _TEMPLATE_FIELDS
-    return any(
-        name in fields_in(value)
+    return {
+        name
         for field, value in resource.fields.items()
         if field in templates and has_field(resource.kind, field)
-    )
+        for name in fields_in(value)
+    }
 
 
 def changed_fields(stored: Resource, wanted: Resource) -> list[str]:
@@ -206,12 +210,6 @@ def _value(resource: Resource, name: str) -> Json:
 
 def _is_option(resource: Resource, name: str) -> bool:
     return resource.get(name) is not None and not is_in_template(resource, name)
-
-
-@lru_cache(maxsize=1024)
-def _suggestion(name: str, known: frozenset[str]) -> str:
-    """Return the name in *known* of which *name* is probably a typo, or an empty string."""
-    return next(iter(difflib.get_close_matches(name, sorted(known), n=1, cutoff=_TYPO_RATIO)), "")
 
 
 @cache

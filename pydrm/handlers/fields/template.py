@@ -32,8 +32,8 @@ _formatter = Formatter()
 # fragment such as "a=1&b=2".
 FIELD_PREFIX = "field:"
 
-_NUMBER_PREFIX = "number:"
-_AS_NUMBER = re.compile(rf"\{{{_NUMBER_PREFIX}([^{{}}:]+)\}}")
+NUMBER_PREFIX = "number:"
+_AS_NUMBER = re.compile(rf"\{{{NUMBER_PREFIX}([^{{}}:]+)\}}")
 # RFC 8259, section 6.
 _NUMBER = re.compile(r"-?(0|[1-9][0-9]{0,99})(\.[0-9]+)?([eE][+-]?[0-9]+)?")
 
@@ -227,7 +227,7 @@ def render_json(template: Json, values: Mapping[str, str]) -> Json:
 def _number(name: str, values: Mapping[str, str]) -> Json:
     text = render(f"{{{name}}}", values)
     if text and not (_NUMBER.fullmatch(text) and math.isfinite(float(text))):
-        raise TemplateError(f"{{{_NUMBER_PREFIX}{name}}} requires a number, not {text!r:.60}")
+        raise TemplateError(f"{{{NUMBER_PREFIX}{name}}} requires a number, not {text!r:.60}")
     number: Json = json.loads(text or "null")
     return number
 
@@ -277,12 +277,7 @@ def _reject_hidden_references(template: str, names: list[str]) -> None:
 
 
 def _name(name: str | None, form: str | None, conversion: str | None) -> str | None:
-    if (
-        name in (*SECRET_SOURCES, FIELD_PREFIX[:-1], _NUMBER_PREFIX[:-1])
-        and form
-        and not conversion
-        and "{" not in form
-    ):
+    if name in (*SECRET_SOURCES, FIELD_PREFIX[:-1], NUMBER_PREFIX[:-1]) and form and not conversion and "{" not in form:
         return f"{name}:{form}"
     if form or conversion:
         raise TemplateError(f"{{{name}}} must be a plain name, without format or conversion; write {{{{ for a brace")
@@ -290,7 +285,7 @@ def _name(name: str | None, form: str | None, conversion: str | None) -> str | N
 
 
 def _unknown(name: str, values: Mapping[str, str]) -> TemplateError:
-    if name.startswith(_NUMBER_PREFIX):
+    if name.startswith(NUMBER_PREFIX):
         return TemplateError(f"{{{name}}} must be a whole string inside a JSON object or list")
     known = ", ".join(sorted(known for known in values if ":" not in known))
     return TemplateError(f"{{{name}}} is not defined (available: {known}); write {{{{ for a brace")
