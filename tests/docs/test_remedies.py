@@ -6,6 +6,7 @@ Most also run without the remedy. If that case stops showing the problem, the ad
 
 import ast
 import asyncio
+import itertools
 import re
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
@@ -13,8 +14,9 @@ from unittest.mock import AsyncMock
 import aiohttp
 import pytest
 from aiohttp import web
+from websockets.asyncio.client import connect
 
-from pydrm import HttpPoll, HttpStream, Temporary, Webhook, Websocket
+from pydrm import HttpPoll, HttpStream, Resource, Temporary, Webhook, Websocket
 from tests.docs.grants import grants_in_memory
 from tests.docs.pages import ROOT, blocks, imported_by
 from tests.handlers.webhook.deliveries import SECRET
@@ -236,3 +238,78 @@ async def test_custom_handler_with_a_group_honours_retry_after(cluster, is_appli
 
     assert len(requests) in ([3] if is_applied else range(100, 120))
     assert len(cluster.logged("budget.unused")) == (0 if is_applied else 1)
+
+
+@with_and_without
+@with_cluster
+async def test_custom_kind_gets_the_response_to_its_last_message(cluster, is_applied):
+    async def transcribe(request):
+        await (socket := web.WebSocketResponse()).prepare(request)
+        await socket.receive()
+        await asyncio.sleep(0.2)
+        await socket.send_str("final transcript")
+        await socket.close()
+        return socket
+
+    async def speech(hold):
+        deliver, last = hold.deliverer("words"), []
+        try:
+            async with connect(hold.resource["url"], proxy=None) as socket:
+                hold.ready()
+                try:
+                    async for text in socket:
+                        await deliver(text)
+                except asyncio.CancelledError:
+                    await socket.send("CloseStream")
+                    last = [text async for text in socket]
+                    raise
+        finally:
+            for text in last:
+                await deliver(text)
+
+    async def save(message):
+        received.append(message.data)
+
+    received, url = [], f"ws://{await cluster.serve_http(transcribe)}/"
+    drm = await cluster.start_node(lambda drm: (drm.handler("speech")(speech), drm.on_message("words")(save)))
+    built_in = Websocket("call", url=url, on_message="words", unsubscribe="CloseStream")
+    await drm.add(Resource("call", kind="speech", url=url) if is_applied else built_in)
+    await asyncio.sleep(5)
+
+    await drm.pause("call")
+    await asyncio.sleep(5)
+
+    assert received == ["final transcript"] * is_applied
+
+
+@with_and_without
+@with_cluster
+async def test_stream_whose_subscription_fails_gets_a_new_id(cluster, is_applied):
+    """The first stream ends while the app cannot subscribe. Only the id of an open stream is valid."""
+    ids, open_ids, subscribed = itertools.count(), set(), []
+
+    async def stream(request):
+        await (response := web.StreamResponse(headers={"Content-Type": "text/event-stream"})).prepare(request)
+        open_ids.add(id := str(next(ids)))
+        await response.write(f"data: {id}\n\n".encode())
+        await asyncio.sleep(10)
+        open_ids.remove(id)
+        return response
+
+    async def subscribe(event):
+        if is_up and event.data in open_ids:
+            subscribed.append(event.data)
+        elif is_applied:
+            eval(quoted("http-stream", "event.fail("), {"event": event, "Temporary": Temporary})
+        else:
+            raise OSError("cannot subscribe")
+
+    is_up = False
+    drm = await cluster.start_node(lambda drm: drm.on_message("records", on_error="retry")(subscribe))
+    await drm.add(HttpStream("feed", url=f"http://{await cluster.serve_http(stream)}/", on_message="records"))
+    await asyncio.sleep(15)
+
+    is_up = True
+    await asyncio.sleep(120)
+
+    assert bool(subscribed) == is_applied

@@ -86,6 +86,8 @@ def _scope_of(error: Exception, code: int, reason: str) -> Scope | None:
         return Scope.ATTEMPT
     if code == _GENERIC_CODE and not reason:
         return None
-    if is_unauthorized(error) or "expired" in reason.lower():
-        return None if _ROUTINE.search(reason) and "expired" not in reason.lower() else Scope.SESSION
+    if "expired" in reason.lower():
+        return Scope.SESSION
+    if is_unauthorized(error):
+        return None if _ROUTINE.search(reason) else Scope.SESSION
     return None if code in (CloseCode.NORMAL_CLOSURE, CloseCode.GOING_AWAY, CloseCode.NO_STATUS_RCVD) else Scope.ATTEMPT

@@ -201,6 +201,16 @@ async def test_lines_are_requested_with_post_and_resume_from_the_checkpoint_fiel
     assert (app.sent("Last-Event-ID"), app.kind.counts.undecodable_messages) == ([None, None], 1)
 
 
+@pytest.mark.parametrize("content_type", [SSE, "text/plain; charset=utf-8", "application/octet-stream", ""])
+@in_loop
+async def test_lines_are_read_whatever_their_content_type(content_type: str) -> None:
+    async with serving(streams(b'{"n": 1}\n\n{"n": 2}\n\n', content_type=content_type)) as app:
+        app.hold(format="ndjson")
+        await until(lambda: len(app.data) == 2)
+
+    assert app.data == [{"n": 1}, {"n": 2}]
+
+
 @pytest.mark.parametrize("id", [b"a\x01b", b"x" * 5000])
 @in_loop
 async def test_an_id_that_cannot_be_sent_back_is_not_saved(id: bytes, caplog: pytest.LogCaptureFixture) -> None:
