@@ -64,6 +64,7 @@ class Access:
         self._read_tokens = _TokenFile(read_token_file, "admin_read_token_file")
         self._cluster = ""
         self._tls_stamp: object = None
+        self._is_tls_unusable = False
         self._context: ssl.SSLContext | None = None
 
     @property
@@ -132,6 +133,11 @@ class Access:
                 logger.error(
                     "the admin API keeps using its previous certificate: %s", error, extra=event("tls.files_unusable")
                 )
+                self._is_tls_unusable = True
+            else:
+                if self._is_tls_unusable:
+                    logger.warning("the admin API uses its new certificate", extra=event("tls.certificate"))
+                self._is_tls_unusable = False
         if self._context is not None and self._context is not context:
             connection.context = self._context
 
@@ -147,6 +153,7 @@ class _TokenFile:
         self._field = field
         self._tokens: list[bytes] = []
         self._stamp: object = None
+        self._is_unusable = False
         protect(**{field: path})
 
     def load(self) -> None:
@@ -172,4 +179,10 @@ class _TokenFile:
                 logger.error(
                     "the admin API rejects all tokens of this file: %s", error, extra=event("admin.token_unusable")
                 )
+                self._is_unusable = True
+            else:
+                if self._is_unusable:
+                    extra = event("admin.token_unusable")
+                    logger.warning("the admin API accepts the tokens of %s again", self.path, extra=extra)
+                self._is_unusable = False
         return any(hmac.compare_digest(token, one) for one in self._tokens)

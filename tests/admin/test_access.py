@@ -126,7 +126,9 @@ def test_certificate_of_another_cluster_is_rejected(certificates: Certificates, 
             Client(url, **tls(certificates, "foreign")).status()
 
 
-def test_certificate_of_a_new_ca_is_accepted_immediately(certificates: Certificates, tmp_path: Path) -> None:
+def test_certificate_of_a_new_ca_is_accepted_immediately(
+    certificates: Certificates, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     before = tls(certificates, "a")
     with served(FakeManager(), **before) as url:
         certificates.files("a").key.write_text("half of a key")
@@ -137,6 +139,18 @@ def test_certificate_of_a_new_ca_is_accepted_immediately(certificates: Certifica
         assert Client(url, **tls(renewed, "a")).status()
         with pytest.raises(Unavailable):
             Client(url, **tls(certificates, "ops")).status()
+
+    assert [record.event_name for record in caplog.records] == ["tls.files_unusable", "tls.certificate"]
+
+
+def test_repair_of_a_token_file_is_logged_once(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    token = "a-token-that-is-long-enough"
+    with served(FakeManager(), token_file=token_file(tmp_path, token)) as url:
+        for lines in ([], [token], [token, "# edited"]):
+            token_file(tmp_path, *lines)
+            assert status_of(url, token, "/v1/status") == (200 if lines else 401)
+
+    assert [record.levelname for record in caplog.records] == ["ERROR", "WARNING"]
 
 
 def test_unusable_file_prevents_listening(tmp_path: Path) -> None:

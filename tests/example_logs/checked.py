@@ -13,6 +13,7 @@ from tests.docs.pages import ROOT
 OVERLOAD = {
     *("disk.slow", "link.slow", "node.blocked", "node.joining", "request.unanswered"),
     *("node.closing_early", "node.fenced", "node.lease_ended", "callback.abandoned", "node.messages_lost"),
+    *("node.joined", "node.unfenced"),
 }
 
 

@@ -1,4 +1,4 @@
-"""Operators alert on `event_name`, so docs/reference/monitoring.md lists every event that can be logged as an error."""
+"""Operators alert on `event_name`, so docs/reference/monitoring.md lists every warning and error."""
 
 from __future__ import annotations
 
@@ -21,6 +21,10 @@ def error_events(source: str) -> Iterator[str]:
     methods = {"error", "exception", "critical"}
     if re.search(r"logging\.(ERROR|CRITICAL)", source):
         methods |= {"log", "makeRecord"}
+    return logged_events(source, methods)
+
+
+def logged_events(source: str, methods: set[str]) -> Iterator[str]:
     for function in ast.walk(ast.parse(source)):
         if not isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef):
             continue
@@ -49,15 +53,18 @@ def event_names_of_extra(call: ast.Call, function: ast.AST) -> list[str]:
     return [name for one in assignments if ast.unparse(one.targets[0]) in extra for name in event_names(one)]
 
 
-def test_every_error_event_is_documented() -> None:
-    section = (ROOT / "docs/reference/monitoring.md").read_text().split("## Log events")[1]
+def test_every_warning_and_error_is_documented() -> None:
+    section = (ROOT / "docs/reference/monitoring.md").read_text().split("## Log events")[1].split("\n#")[0]
     first_cells = re.findall(r"^\| (.+?) \|", section, re.MULTILINE)
     documented = set(re.findall(r"`(.+?)`", " ".join(first_cells)))
 
     sources = {str(path.relative_to(ROOT)): path.read_text() for path in (ROOT / "pydrm").rglob("*.py")}
     logged = {name: path for path, source in sources.items() for name in error_events(source)}
+    # A warning whose name is computed isn't checked.
+    warned = {name: path for path, source in sources.items() for name in logged_events(source, {"warning"})}
+    logged |= {name: path for name, path in warned.items() if re.fullmatch(r"\w+\.\w+", name)}
 
-    assert {"node.failed", "resource.blocks", "cluster.problem", "process.exits"} <= logged.keys()
+    assert {"node.failed", "resource.blocks", "cluster.problem", "process.exits", "link.slow"} <= logged.keys()
     assert {name: path for name, path in logged.items() if name not in documented} == {}
 
 

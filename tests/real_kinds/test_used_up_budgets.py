@@ -88,7 +88,8 @@ async def test_used_up_sessions_are_logged_and_a_higher_limit_helps(cluster):
     await drm.budgets.set(GROUP, sessions_per_day=10)
     await asyncio.sleep(2)
 
-    [low], [used] = cluster.logged("budget.sessions_low"), cluster.logged("budget.sessions_used")
+    [low, ended], [used] = cluster.logged("budget.sessions_low"), cluster.logged("budget.sessions_used")
     assert f"{GROUP} has used 4 of its 5" in low
     assert f"{GROUP} has used 5 of its 5" in used
+    assert f"{GROUP} has enough sessions again" in ended
     assert drm.resource("bad")["state"] == "open"

@@ -87,6 +87,7 @@ def test_beyond_the_limit_each_node_warns_once_until_the_lease_is_raised(caplog)
     cluster.run(4.0)
 
     assert not manager.status()["problem"]
+    assert caplog.messages.count("the round trips are short enough for lease_ttl again") == 3
 
 
 def test_slow_disks_and_pauses_do_not_lengthen_the_election_timeouts_of_nearby_voters():

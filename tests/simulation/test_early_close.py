@@ -107,6 +107,8 @@ def test_a_handler_reopens_under_its_token_without_a_failure_if_the_lease_surviv
         assert len({token for _, token in sdk.events}) == 1
         assert [row["state"] for row in cluster.nodes["a"].manager.resources()] == ["open"]
         assert not {"node.fenced", "resource.retrying"} & set(events(caplog))
+        warnings = [record.event_name for record in caplog.records if record.levelname == "WARNING"]
+        assert [name for name in warnings if name.startswith("node.")] == ["node.closing_early", "node.unfenced"]
 
 
 def test_a_close_that_hangs_is_interrupted_although_the_lease_survives(caplog: pytest.LogCaptureFixture):

@@ -77,6 +77,8 @@ def test_a_voter_without_a_vote_is_a_problem_and_warns_once(caplog: pytest.LogCa
     cluster.change_voters("add", "c", via="a")
     cluster.run(2.0)
     assert [manager(cluster, name).status()["problem"] for name in cluster.nodes] == [""] * 4
+    cluster.run(11.0)
+    assert caplog.messages.count("this node has a vote now node=c") == 1
 
 
 def test_the_digest_in_the_status_is_that_of_the_applied_index(monkeypatch: pytest.MonkeyPatch):

@@ -112,7 +112,7 @@ def test_two_inits_that_share_one_replica_form_at_most_one_cluster():
     assert (len(cluster.cluster_ids), cluster.verify()) == (1, [])
 
 
-def test_a_replica_that_sees_two_clusters_joins_neither_until_one_is_deleted():
+def test_a_replica_that_sees_two_clusters_joins_neither_until_one_is_deleted(caplog):
     cluster = unformed(2)
     for name in ("p1", "p2"):
         shows(cluster, name, [name])
@@ -132,6 +132,7 @@ def test_a_replica_that_sees_two_clusters_joins_neither_until_one_is_deleted():
 
     assert cluster.cluster_id(new) == cluster.cluster_id("p1") != ""
     assert not any("several clusters" in status(cluster, name)["problem"] for name in ("p1", new))
+    assert caplog.text.count("no longer finds another cluster") == 1
 
 
 def test_new_replicas_that_see_only_each_other_join_once_the_old_ones_see_them():

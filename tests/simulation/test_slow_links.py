@@ -82,6 +82,8 @@ def test_resources_leave_a_slow_follower_until_its_link_is_fast(guarded: bool, d
 
     assert loads(cluster) == [1, 1, 1]
     assert cluster.verify() == []
+    warnings = [one for one in caplog.records if one.levelname == "WARNING" and getattr(one, "node", "") == slow]
+    assert warnings[-1].event_name == "node.joined"
 
 
 def test_a_slow_follower_joins_again_when_the_lease_is_raised():

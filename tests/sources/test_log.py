@@ -63,6 +63,16 @@ async def test_outage_ends_although_the_list_has_an_invalid_entry(cluster):
 
 
 @with_cluster
+async def test_end_of_a_problem_in_the_list_is_a_warning(cluster):
+    invalid = [{"id": "no-kind"}]
+    await add_plugin(cluster, itertools.chain([[], invalid, invalid], itertools.repeat([])))
+    await asyncio.sleep(10)
+
+    warnings = [record.event_name for record in cluster.records if record.levelname == "WARNING"]
+    assert warnings == ["source.problem", "source.read"]
+
+
+@with_cluster
 async def test_many_sources_at_one_host_are_counted(cluster):
     async def respond(request):
         return web.Response(status=500)

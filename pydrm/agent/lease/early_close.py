@@ -37,6 +37,8 @@ class EarlyClose:
         self._waiting: deque[asyncio.Future[None]] = deque()
         self._timer: asyncio.TimerHandle | None = None
         self._slow_kinds: set[str] = set()
+        # The incarnation whose early close was logged, until its handlers restart.
+        self._logged_for: int | None = None
 
     def add(self, token: int, cancel: Callable[[], None]) -> None:
         """Call *cancel* once when the lease is about to expire, unless `discard` is called first."""
@@ -87,10 +89,14 @@ class EarlyClose:
         if left_s <= 0 and (self._running or self._waiting):
             self.lease.closed_early_at = now
         if left_s > 0:
+            if self._logged_for == self.lease.incarnation:
+                logger.warning("the lease was renewed: restarting the unguarded handlers", extra=event("node.unfenced"))
+            self._logged_for = None
             self._restart_batch()
         # Any later, the second cancellation at the deadline would leave a handler less time than it has without this.
         elif self._running and self.lease.deadline - now > self.lease.margin_s / 2:
             running, self._running = self._running, {}
+            self._logged_for = self.lease.incarnation
             logger.warning(
                 "the lease expires in %.2f s unless it is renewed: closing %d unguarded handlers",
                 self.lease.deadline - now,

@@ -97,9 +97,9 @@ class SlowLink:
                 self._too_slow_until = now + _SLOW_TTLS * ttl_s
         self.is_too_slow = now < self._too_slow_until and delay_s > _LATE_RENEWAL_FRACTION * ttl_s
 
-    def warn(self, now: float, leader: str | None, delay_s: float) -> None:
-        """Log that the node has given up, at most once a minute."""
-        if delay_s and now >= self._warn_at:
+    def warn(self, now: float, leader: str | None, delay_s: float) -> bool:
+        """Log that the node has given up, at most once a minute. Return whether it was logged."""
+        if is_due := delay_s > 0 and now >= self._warn_at:
             self._warn_at = now + _WARNING_INTERVAL_S
             _log.warning(
                 "the round trip to the leader %s takes %.1f s, too long to keep resources open. This node gives up "
@@ -109,6 +109,7 @@ class SlowLink:
                 see("limits"),
                 extra=event("link.slow", node=self._node),
             )
+        return is_due
 
     def _closes_resources(self, now: float, delay_s: float, backlog_s: float, ttl_s: float) -> bool:
         """

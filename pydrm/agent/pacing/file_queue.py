@@ -40,6 +40,7 @@ class FileQueue:
         self._waiting: dict[int, asyncio.Event] = {}
         self._unreported: dict[int, Callable[[str], None]] = {}
         self._woken = asyncio.Event()
+        self._has_warned = False
 
     async def enter(self, token: int, report: Callable[[str], None]) -> bool:
         """
@@ -91,6 +92,10 @@ class FileQueue:
         """Start the handlers for which there is room, and return the seconds until the next check."""
         room = file_limit.room(_BATCH)
         if not self._waiting:
+            # The problem lasts a few seconds longer than the wait, so a process near its limit doesn't flood the logs.
+            if self._has_warned and not file_limit.problem:
+                self._has_warned = False
+                _log.warning("resources no longer wait for files", extra=event("process.file_limit_reached"))
             return _IDLE_S
         if room is not None:
             for token in list(islice(self._waiting, room)):
@@ -99,6 +104,7 @@ class FileQueue:
             return _STARTING_S
         is_new, problem = not file_limit.problem, file_limit.reached()
         if is_new:
+            self._has_warned = True
             _log.warning("resources are waiting, because %s", problem, extra=event("process.file_limit_reached"))
         for token in list(islice(self._unreported, _REPORT_BATCH)):
             self._unreported.pop(token)(problem)

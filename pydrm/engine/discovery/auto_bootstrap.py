@@ -104,7 +104,7 @@ class AutoBootstrap:
         self._pods: list[Pod] | None = None  # the latest list, since this replica last saw a leader
         self._is_current = False  # whether it belongs to the latest probe round
         self._workloads: set[str] = set()  # that are known to run replicas
-        self._warned = False
+        self._warned = self._has_reported = False
         # The name of a Service in another namespace has that namespace as its second label.
         self._namespaces = {"", *(label for name in discover for label in split_address(name)[0].split(".")[1:2])}
         self._list_at = self._acts_at = self._backoff_s = 0.0
@@ -241,9 +241,15 @@ class AutoBootstrap:
             self._unrecorded = None
         return self._unrecorded
 
+    def end_reports(self) -> bool:
+        """Return whether a lack of quorum was logged since the last call."""
+        has_reported, self._has_reported = self._has_reported, False
+        return has_reported
+
     def _report(self, problem: str, level: int = logging.WARNING) -> None:
         if (problem, level) != (self.problem, self._level):
             _log.log(level, "no quorum: %s", printable(problem), extra=event("cluster.pods"))
+            self._has_reported = True
         self.problem, self._level = problem, level
 
     async def _list_or_back_off(self) -> list[Pod] | None:

@@ -130,6 +130,8 @@ class Neighbours:
         needed_s = round_trip_s * _ROUND_TRIPS_PER_LEASE
         # With hysteresis, so that a value near the limit is logged once.
         if not lease_ttl_s or needed_s <= lease_ttl_s * (0.9 if self.problem else 1.0):
+            if self.problem and lease_ttl_s and name:
+                _log.warning("the round trips are short enough for lease_ttl again", extra=event("link.slow"))
             self.problem = ""
         elif needed_s > lease_ttl_s:
             is_new = not self.problem

@@ -58,14 +58,14 @@ class LimitedWarnings:
     def __init__(self) -> None:
         self._quotas: defaultdict[str, _Quota] = defaultdict(lambda: _Quota(NODE_WARNINGS_MAX, _NODE_PERIOD_S))
 
-    def warn(self, name: str, hold: Hold, text: str, now: float) -> bool:
-        """Log *text* as a warning, or at DEBUG beyond the limit. Return whether it was a warning."""
+    def warn(self, name: str, hold: Hold, text: str, now: float, otherwise: int = logging.DEBUG) -> bool:
+        """Log *text* as a warning, or at the level *otherwise* beyond the limit. Return whether it was a warning."""
         quota = self._quotas[name]
         if warns := quota.has_room(now):
             quota.use(now)
             if not quota.has_room(now):
                 text += f". No others are logged for {quota.ends_at - now:.0f} s; see `pydrm resources --kind webhook`"
-        logger.log(logging.WARNING if warns else logging.DEBUG, "%s", text, extra=event(name, log_fields(hold)))
+        logger.log(logging.WARNING if warns else otherwise, "%s", text, extra=event(name, log_fields(hold)))
         return warns
 
 
@@ -113,9 +113,10 @@ class ReceiverLog:
             text = f"pausing this webhook until you resume it: {_cause(failure)}"
             self._warnings.warn("webhook.paused", self._hold, text, now)
 
-    def recovered(self) -> None:
+    def recovered(self, now: float) -> None:
+        # This needs its own limit: the previous holder may have failed for thousands, and warned of only a few.
         if self._logged:
-            logger.info("deliveries succeed again", extra=event("webhook.recovered", log_fields(self._hold)))
+            self._warnings.warn("webhook.recovered", self._hold, "deliveries succeed again", now, logging.INFO)
         self._moved_after_s, self._first_failed_at, self._failures, self._logged = None, math.inf, 0, ()
 
     def _keeps_losing(self, now: float, least_s: float) -> bool:

@@ -103,7 +103,7 @@ def test_a_failing_resource_stays_if_it_must_not_move(script: Script, fields: di
 
 
 @pytest.mark.slow
-def test_trials_interrupt_one_resource_at_growing_intervals_until_the_node_has_recovered() -> None:
+def test_trials_interrupt_one_resource_at_growing_intervals_until_the_node_has_recovered(caplog) -> None:
     """After HTTP 403 a probe shows nothing, so only a trial can tell."""
 
     async def scenario() -> None:
@@ -123,6 +123,9 @@ def test_trials_interrupt_one_resource_at_growing_intervals_until_the_node_has_r
         assert cluster.state.impairments == {}
 
     run_scenario(scenario)
+
+    warnings = [record.event_name for record in caplog.records if record.levelname == "WARNING"]
+    assert [name for name in warnings if name.startswith("node.")] == ["node.impaired", "node.recovered"]
 
 
 def test_a_failed_trial_with_overlap_leaves_the_resource_with_its_holder() -> None:

@@ -51,6 +51,29 @@ async def test_cancelled_starts_take_no_descriptors():
 
 
 @in_virtual_time
+async def test_end_of_a_wait_is_logged_once_the_problem_has_passed(monkeypatch, caplog):
+    limit = file_limit.FileLimit()
+    monkeypatch.setattr(file_queue, "file_limit", limit)
+    monkeypatch.setattr(file_limit, "_PROBLEM_S", 3600)
+    queue = FileQueue(LoopClock(), may_raise=False)
+    running = asyncio.create_task(queue.run())
+    for token in range(3):
+        monkeypatch.setattr(limit, "room", lambda most: None)
+        start = asyncio.create_task(queue.enter(token, lambda reason: None))
+        await asyncio.sleep(1)
+        monkeypatch.setattr(limit, "room", lambda most: 1)
+        await start
+        await asyncio.sleep(1)
+    assert len(caplog.messages) == 1
+
+    monkeypatch.setattr(file_limit, "_PROBLEM_S", 0)
+    await asyncio.sleep(20)
+
+    assert caplog.messages[1:] == ["resources no longer wait for files"]
+    running.cancel()
+
+
+@in_virtual_time
 async def test_handle_lacks_files_only_while_it_waits_after_the_report(monkeypatch):
     limit, reports = file_limit.FileLimit(), []
     monkeypatch.setattr(file_queue, "file_limit", limit)

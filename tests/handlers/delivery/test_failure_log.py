@@ -42,6 +42,7 @@ async def test_bug_is_logged_when_it_begins_changes_and_ends(caplog):
     assert errors == [KeyError, KeyError, TypeError, KeyError]
     assert counted.getMessage().endswith("(101 such failures on this node so far)")
     assert ended.getMessage() == "callback 'store' no longer raises KeyError, after 102 failures on this node"
+    assert ended.levelname == "WARNING"
 
 
 @pytest.mark.parametrize("is_wrapped", [False, True])

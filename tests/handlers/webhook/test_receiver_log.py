@@ -78,10 +78,21 @@ def test_recovery_is_logged_only_after_a_warning(caplog):
     log = log_of()
     for failing_s in (60, 5, 60):
         fail(log, response(500), 0, failing_s)
-        log.recovered()
+        log.recovered(0)
 
     logged = [(record.levelname, record.event_name) for record in caplog.records]
-    assert logged == [("WARNING", "webhook.failing"), ("INFO", "webhook.recovered")] * 2
+    assert logged == [("WARNING", "webhook.failing"), ("WARNING", "webhook.recovered")] * 2
+
+
+def test_recoveries_after_a_move_are_limited_too(caplog):
+    caplog.set_level(logging.INFO, "pydrm")
+    warnings = LimitedWarnings()
+    for number in range(12):
+        log = log_of(f"r{number}", warnings, moved_after_s=60)
+        fail(log, response(500))
+        log.recovered(0)
+
+    assert [record.levelname for record in caplog.records] == ["WARNING"] * 10 + ["INFO"] * 2
 
 
 def test_unsteady_receiver_leaves_warnings_for_the_others(caplog):
@@ -89,11 +100,11 @@ def test_unsteady_receiver_leaves_warnings_for_the_others(caplog):
     unsteady = log_of("unsteady", warnings)
     for minute in range(10):
         fail(unsteady, response(500), minute * 60)
-        unsteady.recovered()
+        unsteady.recovered(minute * 60)
     fail(log_of("other", warnings), response(500), 599)
     fail(unsteady, response(500), 3600)
 
-    assert [record.resource for record in caplog.records] == [*["unsteady"] * 3, "other", "unsteady"]
+    assert [record.resource for record in caplog.records] == [*["unsteady"] * 6, "other", "unsteady"]
 
 
 def test_receivers_beyond_the_limit_are_named_later_and_hide_no_pause(caplog):

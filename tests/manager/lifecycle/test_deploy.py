@@ -65,6 +65,20 @@ def test_a_rolling_deploy_applies_once_and_a_rollback_reverts_it(cluster: Simula
 
 
 @pytest.mark.slow
+def test_each_node_that_warns_of_a_pending_configuration_logs_the_end(
+    cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    deploy(cluster, "abc", OLD)
+    assert caplog.records == []
+
+    deploy(cluster, "abc", NEW)
+
+    for name in "ab":
+        warnings = [record.event_name for record in caplog.records if record.node == name]
+        assert warnings == ["config.pending", "config.applied"]
+
+
+@pytest.mark.slow
 def test_an_aborted_deploy_changes_nothing_in_the_end(cluster: SimulatedCluster) -> None:
     deploy(cluster, "abc", OLD)
     state = cluster.nodes["b"].state

@@ -22,7 +22,7 @@ def test_new_cluster_accepts_a_guarded_resource_at_once():
     asyncio.run(scenario())
 
 
-def test_guarded_resources_wait_for_the_upgrade(monkeypatch, tmp_path):
+def test_guarded_resources_wait_for_the_upgrade(monkeypatch, tmp_path, caplog):
     monkeypatch.setattr(UpgradeWait, "due", lambda *_: None)
     monkeypatch.setattr(UpgradeWait, "is_over", False)
     monkeypatch.setattr("pydrm.manager.lifecycle.seeding.UPGRADE_POLL_S", 0.01)
@@ -50,5 +50,6 @@ def test_guarded_resources_wait_for_the_upgrade(monkeypatch, tmp_path):
 
                 await drm.add(poll("added"))
                 await until(lambda: drm.get("seeded") and drm.get("listed"))
+                await until(lambda: "added 'seeded' after the upgrade" in caplog.text)
 
     asyncio.run(scenario())

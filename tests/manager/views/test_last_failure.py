@@ -82,7 +82,9 @@ def test_error_is_shown_throughout_a_move(on_unfenced, caplog):
     logged = {getattr(record, "event_name", ""): record.getMessage() for record in caplog.records}
     assert states == {"retrying", "releasing", "stuck", "opening"}
     assert why["here"].startswith("moved from a, which could not open it")
-    assert f"last failure: {ERROR}" in logged["resource.stuck"]
+    stuck, ended, *_ = [one.getMessage() for one in caplog.records if one.event_name == "resource.stuck"]
+    assert f"last failure: {ERROR}" in stuck
+    assert ended.startswith("no longer stuck")
     assert ("process exits" in logged["resource.close_slow"]) == (on_unfenced == "exit")
 
 
