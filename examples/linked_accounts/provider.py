@@ -58,8 +58,8 @@ class Provider:
 
     @web.middleware
     async def _disrupt(self, request, handler):
-        if self.outage == "hangs":
-            await asyncio.Event().wait()
+        while self.outage == "hangs":  # noqa: ASYNC110 (tests only set the attribute)
+            await asyncio.sleep(0.1)
         return web.Response(status=500) if self.outage else await handler(request)
 
     async def _token(self, request):

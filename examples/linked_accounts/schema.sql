@@ -6,7 +6,10 @@ create table links (
     position bigint not null default 0, -- the sequence number of the newest stored event
     fence bigint not null default 0, -- the highest fencing token that has stored one
     linked_with text, -- the refresh token of the latest PUT, which the provider may have replaced since
-    version bigint not null default 1 -- incremented by a PUT with a new token, so that the link logs in again
+    version bigint not null default 1, -- incremented by a PUT with a new token, so that the link logs in again
+    access_token text not null default '',
+    expires_at double precision not null default 0,
+    locked_until timestamptz not null default 'epoch' -- set while one resource refreshes the token
 );
 
 create table events (

@@ -41,6 +41,16 @@ NAMES = "abc"
 # On a busy machine, a lost lease would look like an interruption. So leases are short only while one has to expire.
 LONG_LEASE_S, SHORT_LEASE_S = 60, 5
 
+# Otherwise a crash during a refresh would delay that account, and this test, by a minute.
+SHORTEN_LOCKS = """
+create function shorten() returns trigger language plpgsql as $$
+begin
+    new.locked_until = least(new.locked_until, now() + interval '5 seconds');
+    return new;
+end $$;
+create trigger shorten before update of locked_until on links for each row execute function shorten()
+"""
+
 # Imported once for all starts of a replica, each of which would otherwise take seconds of processor time.
 MODULES = ("fastapi", "psycopg_pool", "pydrm.handlers.webhook.http_poster", "pydrm.handlers.webhook.kind", "uvicorn")
 
@@ -241,7 +251,7 @@ class Service:
 @contextlib.asynccontextmanager
 async def running(directory: Path, database: Server) -> AsyncIterator[Service]:
     with psycopg.connect(url_of(database)) as connection:
-        connection.execute((EXAMPLE / "schema.sql").read_text())
+        connection.execute((EXAMPLE / "schema.sql").read_text() + SHORTEN_LOCKS)
     # uvicorn closes idle connections, which a client that reuses them may notice too late.
     connector = aiohttp.TCPConnector(force_close=True)
     async with Provider().serve() as provider, aiohttp.ClientSession(connector=connector) as http:

@@ -128,12 +128,12 @@ async def test_changed_resources_use_the_new_link_at_once(cluster):
 
 @with_cluster
 async def test_removed_resources_leave_no_token_in_memory(cluster):
-    app = App()
+    app = App(lifetime_s=3600)
     await app.start(cluster)
     await app.verify()
 
     await app.drm.remove(*app.resources[:4])
-    await asyncio.sleep(10)
+    await asyncio.sleep(50)  # for cancelled timers, which refer to their hold
     collect_garbage()
 
     assert [token for page in app.pages for token, _ in page["cache"].values()] == ["bob:access-0"] * 4
