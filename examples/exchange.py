@@ -43,7 +43,6 @@ def signature(at: float) -> str:
 
 def set_up(drm: ResourceManager, exchange: str) -> None:
     """Register the functions for the account at *exchange*, host:port."""
-    orders: dict[int, str] = {}
 
     async def call_api(method: str, path: str) -> str:
         timeout = aiohttp.ClientTimeout(KEY_S)
@@ -64,8 +63,8 @@ def set_up(drm: ResourceManager, exchange: str) -> None:
 
     @drm.on_connect("account")
     async def account(connect: Connect) -> AsyncIterator[None]:
-        # The previous connection delivers no more messages, and the new one starts with a snapshot.
-        orders.clear()
+        # Each connection starts with a snapshot, so it has its own orders.
+        connect.state["orders"] = {}
         key = await call_api("POST", "/keys")
         connect.url = f"ws://{exchange}/streams/{key}"
         now = time.time()
@@ -77,6 +76,7 @@ def set_up(drm: ResourceManager, exchange: str) -> None:
 
     @drm.on_message("account", on_error="retry")
     async def on_account(message: Message) -> None:
+        orders = message.state["orders"]
         match message.data:
             case {"order": number, "state": state}:
                 orders[number] = state

@@ -21,6 +21,7 @@ class App:
         rows: Whether each customer is marked as removed.
         rejected: The customers whose connections and cancellations fail.
         hanging: The customers whose cancellations get no response.
+        closes_others: Whether the job begins with `close_others`.
     """
 
     def __init__(self, *ids):
@@ -30,6 +31,7 @@ class App:
         self.cancelled_while_connected = set()
         self.rejected = set()
         self.hanging = set()
+        self.closes_others = False
         self.nodes = {}
         self.url = "ws://127.0.0.1"
 
@@ -45,6 +47,9 @@ class App:
 
     def register(self, drm):
         [code] = [one.code for one in blocks("python") if one.page == "docs/recipes.md" and "clean_up" in one.code]
+        if self.closes_others:
+            code = code.replace("    async with", "    await close_others(id)\n    async with")
+            code += "".join(one.code for one in blocks("python") if "def close_others" in one.code)
         names = (self.load_customers, self.delete_customer, self.cancel_subscription)
         exec(code, imported_by("docs/recipes.md") | {one.__name__: one for one in names} | {"drm": drm})
         drm.on_message("events")(AsyncMock())
@@ -56,7 +61,7 @@ class App:
         self.rows.pop(id, None)
 
     async def cancel_subscription(self, id):
-        if id in self.connected:
+        if id in {connected.partition("/")[0] for connected in self.connected}:
             self.cancelled_while_connected.add(id)
         if id in self.rejected:
             raise ConnectionRefusedError("the provider is down")
@@ -99,6 +104,21 @@ async def test_only_a_removal_cancels_a_subscription_and_the_last_one_leaves_not
     assert (app.subscriptions, app.rows, app.cancelled_while_connected) == (set(), {}, set())
     assert [(row["id"], row["state"]) for row in drm.resources()] == [("customers", "open")]
     assert [record.getMessage() for record in cluster.records] == []
+
+
+@with_cluster
+async def test_clean_up_waits_for_the_customers_other_resources(cluster):
+    """They are most of the list, so the mass-deletion guard would keep them open."""
+    app = App("ann", "ann/0", "ann/1", "ann/2", "ann/3", "bob")
+    app.closes_others = True
+    drm = await app.start(cluster)
+
+    app.rows = {"ann": True, "bob": False}
+    await until(lambda: "ann" not in app.rows)
+    await asyncio.sleep(15)
+
+    assert (app.connected, app.cancelled_while_connected) == ({"bob"}, set())
+    assert [(row["id"], row["state"]) for row in drm.resources()] == [("bob", "open"), ("customers", "open")]
 
 
 @pytest.mark.parametrize("trouble", ["rejected", "hanging"])
