@@ -2,7 +2,8 @@
 A Docker engine for tests: a private one if PYDRM_PLATFORMS_DIR is set, and otherwise the one that `docker` reaches.
 
 The private engine has its own network, mounts and process ids, so its firewall rules and forwarding don't affect the
-machine. Its network has no route out, and its name server knows no names. Its processes end with the test process.
+machine. Its network has no route out, and its name server knows no names. Its processes end with the test process,
+and so do its images and volumes, which are in memory.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ _NAME_SERVER = "10.213.0.53"
 # containerd creates /opt/containerd, and both would load kernel modules if they found them.
 _INIT = f"""
 mount -t tmpfs tmpfs /run
+mkdir data && mount -t tmpfs tmpfs data
 mount --bind resolv.conf /etc/resolv.conf
 for global in /proc/sys/fs /proc/sys/kernel /proc/sys/vm; do mount --bind -o ro $global $global; done
 [ ! -d /lib/modules ] || mount -t tmpfs tmpfs /lib/modules
@@ -106,8 +108,7 @@ class _PrivateEngine(Engine):
         # A relative parent keeps the containers within the limits of this process.
         self._cgroup = f"pydrm-docker-{secrets.token_hex(4)}"
         (directory / "client/cli-plugins").mkdir(parents=True)
-        for plugin in ("docker-compose", "docker-buildx"):
-            (directory / "client/cli-plugins" / plugin).symlink_to(programs / plugin)
+        (directory / "client/cli-plugins/docker-compose").symlink_to(programs / "docker-compose")
         (directory / "resolv.conf").write_text(f"nameserver {_NAME_SERVER}\n")
         (directory / "containerd.toml").write_text(
             f'version = 2\nroot = "{directory}/data/containerd"\n'
@@ -159,5 +160,3 @@ class _PrivateEngine(Engine):
                 directories.remove(self._cgroup)
                 for path, _, _ in os.walk(Path(top, self._cgroup), topdown=False):
                     os.rmdir(path)
-        # pytest keeps its last temporary directories, and the images take a gigabyte.
-        subprocess.run(["rm", "-rf", self._directory / "data"], check=True)

@@ -16,7 +16,8 @@ rm -rf base.tar bin cni conda debian root work
 mkdir -p bin work/debs work/source work/apt/lists/partial work/apt/cache/archives/partial work/apt/none
 
 echo "fetching the programs"
-micromamba create -y -q -p "$top/conda" -c conda-forge docker-cli 'docker-compose>=5' docker-buildx \
+# Compose rejects the buildx of both Debian and conda-forge, and uses the classic builder without one.
+micromamba create -y -q -p "$top/conda" -c conda-forge docker-cli 'docker-compose>=5' \
     kubernetes-server kubernetes-node kubernetes-client etcd coredns
 # Debian 12 has Docker 20, so the engine comes from Debian 13.
 echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror trixie main" > work/apt/sources.list
@@ -30,7 +31,7 @@ $newer update
         iptables libip4tc2 libip6tc2 libnetfilter-conntrack3 libnfnetlink0
     for package in *.deb; do dpkg -x "$package" "$top/debian"; done
 )
-for name in dockerd docker-proxy containerd containerd-shim-runc-v2 ctr runc docker docker-compose docker-buildx \
+for name in dockerd docker-proxy containerd containerd-shim-runc-v2 ctr runc docker docker-compose \
     etcd coredns kubeadm kubectl kubelet kube-apiserver kube-controller-manager kube-scheduler kube-proxy; do
     found=$(find "$top/conda" "$top/debian" -name "$name" -type f -perm -u+x | head -n 1)
     ln -s "${found:?no package has $name}" "bin/$name"
