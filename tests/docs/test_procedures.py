@@ -1,4 +1,4 @@
-"""Runs the manual's commands for backups, a restore, a diverged node and a CA rotation against real nodes."""
+"""Runs the manual's commands for voters, backups and certificates against real nodes."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ from pydrm.cli.authority import read_certificates
 from pydrm.core.commands.budgets import SetBudget
 from pydrm.core.commands.request import Request
 from pydrm.core.machine import apply
+from pydrm.engine.disk.local_disk import LocalDisk
 from pydrm.testing.ports import Ports
 from tests.docs.pages import FENCE, ROOT
 from tests.engine.loops import on_a_loop
@@ -197,6 +198,91 @@ async def test_restart_reveals_a_node_that_a_ca_rotation_has_missed():
             starting.cancel()
         finally:
             await asyncio.gather(*(drm.stop() for drm in nodes.values()))
+
+
+@on_a_loop
+@pytest.mark.slow
+async def test_single_node_grows_to_three_with_its_state(monkeypatch: pytest.MonkeyPatch):
+    [commands] = steps("voters.md", "Grow from one node to three")
+    await shell(steps("security.md", "Certificates")[0] + "pydrm certs node b; pydrm certs node c")
+    async with node("a", [], lease_ttl=10) as single:
+        await single.add(Resource("r", kind="feed"))
+        await single.set_checkpoint("r", 41)
+
+    with Ports() as ports:
+        peers = {name: f"127.0.0.1:{ports.reserve()}" for name in "abc"}
+        a, b, _ = nodes = [named_voter(name, peers, **certificates(name)) for name in peers]
+        try:
+            await asyncio.gather(*(drm.start() for drm in nodes))
+            async with AdminServer(a, "127.0.0.1:0") as server:
+                monkeypatch.setenv("PYDRM_ADMIN", server.url)
+                output = await shell(commands.replace("\n", f" --timeout {PATIENCE_S} 2>&1\n"))
+            assert output.endswith("voters: a, b, c\n")
+
+            await a.stop()
+            await until(lambda: b.resource("r")["state"] == "open" and b.resource("r")["holder"] != "a")
+            assert b.get_checkpoint("r") == 41
+        finally:
+            await asyncio.gather(*(drm.stop() for drm in nodes))
+
+
+@on_a_loop
+@pytest.mark.slow
+async def test_tls_is_turned_on_by_restarting_all_voters_together():
+    await shell(steps("security.md", "Certificates")[0] + "pydrm certs node b; pydrm certs node c")
+    with Ports() as ports:
+        peers = {name: f"127.0.0.1:{ports.reserve()}" for name in "abc"}
+        nodes = [named_voter(name, peers) for name in peers]
+        try:
+            await asyncio.gather(*(drm.start() for drm in nodes))
+            await nodes[0].add(Resource("r", kind="feed"), timeout=PATIENCE_S)
+            await nodes[0].set_checkpoint("r", 41, timeout=PATIENCE_S)
+
+            await nodes[0].stop()
+            nodes[0] = first = named_voter("a", peers, **certificates("a"))
+            starting = asyncio.create_task(first.start())
+            await until(lambda: "TLS" in first.status()["problem"])
+            assert not starting.done()
+
+            await asyncio.gather(*(drm.stop() for drm in nodes[1:]))
+            nodes[1:] = [named_voter(name, peers, **certificates(name)) for name in "bc"]
+            await asyncio.gather(starting, *(drm.start() for drm in nodes[1:]))
+            await until(lambda: all(map(is_well, nodes)))
+            assert first.get_checkpoint("r") == 41
+        finally:
+            await asyncio.gather(*(drm.stop() for drm in nodes))
+
+
+@on_a_loop
+async def test_removed_definition_stays_on_disk_until_more_is_written(monkeypatch: pytest.MonkeyPatch):
+    def is_on_disk(text: bytes) -> bool:
+        return any(text in path.read_bytes() for path in Path("var/a").iterdir() if path.is_file())
+
+    for limit in ("segment_bytes", "log_bytes"):
+        monkeypatch.setattr(LocalDisk, limit, 16 * 1024)
+    async with node("a", []) as drm:
+        await drm.add(Resource("former-customer", kind="feed", email="ann@example.com"))
+        await drm.remove("former-customer")
+    async with node("a", []):
+        pass
+    assert is_on_disk(b"ann@example.com")
+
+    for _ in range(20):  # the files are only read while the node is stopped
+        async with node("a", []) as drm:
+            for number in range(20):
+                await drm.add(Resource("other", kind="feed", number=number, padding="x" * 4096))
+            assert drm.history("former-customer")
+        if not is_on_disk(b"ann@example.com"):
+            break
+    assert (is_on_disk(b"ann@example.com"), is_on_disk(b"former-customer")) == (False, True)
+
+
+def named_voter(name: str, peers: dict[str, str], **settings: Any) -> ResourceManager:
+    return node(name, [], bind=peers[name], peers=peers, lease_ttl=10, drain_timeout=1, **settings)
+
+
+def certificates(name: str) -> dict[str, str]:
+    return {"tls_cert": f"certs/{name}.pem", "tls_key": f"certs/{name}.key", "tls_ca": "certs/ca.pem"}
 
 
 def is_well(drm: ResourceManager) -> bool:
