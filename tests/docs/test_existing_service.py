@@ -2,7 +2,9 @@
 
 import asyncio
 import contextlib
+import json
 import re
+import shlex
 
 import pytest
 from aiohttp import web
@@ -22,6 +24,7 @@ pytestmark = pytest.mark.slow
 PAGE = (ROOT / "docs/existing-service.md").read_text()
 [POLL_POSITION] = re.findall(r'`(\{"params".*?)`', PAGE)
 [REFRESH, FORCE] = sorted(set(re.findall(r"`pydrm (refresh.*?)`", PAGE)))
+[LIST] = re.findall(r"`pydrm (resources.*?)`", PAGE)
 FEEDS = ["7/poll", "7/socket", "7/stream"]
 
 
@@ -67,11 +70,11 @@ def make_node(sql, url, **settings):
     class Accounts:
         async def fetch_resources(self):
             hook = Webhook("hook-7", url=f"{url}hook", topics="7.#", secret=SECRET, allow=["127.0.0.1/32"])
-            socket_url, json = url.replace("http", "ws") + "socket?since={checkpoint}", {"decode": "json"}
+            socket_url, as_json = url.replace("http", "ws") + "socket?since={checkpoint}", {"decode": "json"}
             feeds = [
-                Websocket("7/socket", url=socket_url, checkpoint_field="seq", checkpoint_start="0", **json),
+                Websocket("7/socket", url=socket_url, checkpoint_field="seq", checkpoint_start="0", **as_json),
                 HttpStream("7/stream", url=f"{url}stream"),
-                HttpPoll("7/poll", url=f"{url}poll", interval=0.2, next_request="cursor", **json),
+                HttpPoll("7/poll", url=f"{url}poll", interval=0.2, next_request="cursor", **as_json),
             ]
             return [hook, *feeds] if await sql("select 1 from accounts where runs_on = 'pydrm'") else [hook]
 
@@ -80,11 +83,22 @@ def make_node(sql, url, **settings):
     return drm
 
 
-def test_account_moves_in_both_directions(tmp_path, monkeypatch):
+def test_function_that_the_old_service_calls_is_in_the_oauth_recipe():
+    [call] = re.findall(r"`(\w+\(account, .*?\))`", PAGE)
+
+    assert code_with(f"async def {call}:")
+
+
+def test_account_moves_in_both_directions(tmp_path, monkeypatch, capsys):
     provider = Provider()
 
     async def pydrm(command):
-        assert await asyncio.to_thread(main, command.split()) == 0
+        assert await asyncio.to_thread(main, shlex.split(command)) == 0
+
+    async def listed():
+        capsys.readouterr()
+        await pydrm(f"{LIST} --json")
+        return sorted(row["id"] for row in json.loads(capsys.readouterr().out))
 
     async def scenario(sql, url, admin):
         async def move(target, position):
@@ -92,12 +106,14 @@ def test_account_moves_in_both_directions(tmp_path, monkeypatch):
                 await sql("update accounts set runs_on = 'nobody'")
                 await pydrm(FORCE)
             await until(lambda: not any(map(drm.resource, FEEDS)) and not provider.connections)
+            assert await listed() == []
             provider.starts.clear()
             await sql("update accounts set runs_on = %s, position = %s", [target, position])
             await pydrm(REFRESH)
             expected = dict.fromkeys(FEEDS if target == "pydrm" else [], position)
             await until(lambda: provider.starts.keys() == expected.keys())
             assert provider.starts == expected
+            assert await listed() == list(expected)
 
         await sql("create table accounts as select 7 as id, 'old' as runs_on, 0 as position")
         async with make_node(sql, url, admin=admin, data_dir=tmp_path / "a") as drm:
