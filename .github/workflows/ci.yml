@@ -54,6 +54,21 @@ jobs:
           micromamba-binary-path: /usr/local/bin/micromamba
       - run: bash .ci/run ${{ matrix.environment }}
 
+  # The runner's own Docker, with the real base image. The other platforms are a release check.
+  compose:
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    env:
+      PYDRM_PLATFORMS: required
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.13"
+      - run: pip install tox && tox -e platforms -- tests/platforms/test_compose.py
+
   macos:
     runs-on: macos-latest
     # pydrm has not run on a Mac yet, so a failure here is only reported.
