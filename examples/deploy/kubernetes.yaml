@@ -1,7 +1,21 @@
-# Three named voters with volumes, and a web app whose pods are non-voting nodes. Requires Kubernetes 1.30.
+# Three named voters with volumes, and a web app whose pods are non-voting nodes. Requires Kubernetes 1.30, a default
+# storage class, and an image that the cluster can find; see docs/kubernetes.md.
 #
 #   kubectl create secret generic orders --from-literal=admin.token="$(openssl rand -hex 32)"
 #   kubectl apply -f examples/deploy/kubernetes.yaml
+#   kubectl rollout status statefulset/orders deploy/orders-web
+#
+# To deploy a release, put its image tag into both pod templates, and run:
+#
+#   kubectl wait --for=condition=Ready pod/orders-0 pod/orders-1 pod/orders-2 &&
+#     kubectl apply -f examples/deploy/kubernetes.yaml &&
+#     kubectl rollout status --timeout 10m statefulset/orders deploy/orders-web
+#
+# If its pods don't become ready, roll back:
+#
+#   kubectl rollout undo statefulset/orders deploy/orders-web
+#
+# If the release has reached two voters, the rollback may wait for a quorum. Then delete the pods that still crash.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -13,6 +27,8 @@ data:
     bind = "0.0.0.0:7001"
     admin = "0.0.0.0:8001"
     probes_bind = "0.0.0.0:8002"
+    # Otherwise the cluster would ignore edits of the resources below.
+    apply_on_deploy = true
     data_dir = "/var/lib/orders/data"
     # The NetworkPolicy below lets only these pods in. For TLS see docs/deploying.md.
     insecure = true
@@ -72,6 +88,8 @@ spec:
       terminationGracePeriodSeconds: 30
       # Otherwise Python is PID 1, and ignores a SIGTERM that arrives while it is still importing.
       shareProcessNamespace: true
+      # Otherwise a Service named pydrm-websocket would set PYDRM_WEBSOCKET_PORT, which pydrm rejects as a typo.
+      enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
         fsGroup: 10001
@@ -191,6 +209,8 @@ spec:
       terminationGracePeriodSeconds: 35
       # Otherwise Python is PID 1, and ignores a SIGTERM that arrives while it is still importing.
       shareProcessNamespace: true
+      # Otherwise a Service named pydrm-websocket would set PYDRM_WEBSOCKET_PORT, which pydrm rejects as a typo.
+      enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
         fsGroup: 10001
