@@ -8,6 +8,8 @@ an error in a protocol's callback looks like a broken connection. So each use is
     a guard is skipped, or the connection can't work       require_*    the version is rejected
     only an extra protection or an optimization is lost    provides     one warning
 
+Both happen at the first use, so the node may start, and only the resources that need the library fail.
+
 `tests/handlers/net/test_undocumented.py` lists the names, including those that need no check.
 """
 
@@ -60,8 +62,8 @@ def warn_missing(owner: object, name: str, consequence: str) -> None:
 def _unsupported(base: type, name: str) -> ImportError:
     library, missing = _describe(base, name)
     return ImportError(
-        f"{library} is not supported: it has no {missing}, which pydrm needs. Install a version that pydrm's "
-        "requirements allow"
+        f"{library} is not supported: it has no {missing}, which pydrm needs. Upgrade pydrm, or return to the previous "
+        f"version of {library.split()[0]}"
     )
 
 

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import http.client
 import importlib
+import importlib.util
 import json
 import pkgutil
 import runpy
@@ -16,6 +18,7 @@ import ssl
 import sys
 from asyncio.sslproto import SSLProtocol
 from concurrent.futures import thread
+from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -111,6 +114,20 @@ UNCHECKED = [
     ("pydrm.handlers.net.libraries", "Proxy parse_proxy", "parsing a proxy's URL; websockets has moved them"),
 ]
 
+# pydrm doesn't notice if one of these is missing, so only these tests do.
+UNNOTICED = [
+    ("logging.Logger", "callHandlers", "passing records to the logging thread"),
+    ("logging.Logger", "_log", "surviving an error in the app's filters"),
+    ("HTTP connection", "_create_connection", "connecting to an admin API faster"),
+]
+
+# Likewise, but each row has a package, a file and a text in it. An import would change how later tests' nodes behave.
+UNNOTICED_IN_FILES = [
+    ("gunicorn", "arbiter.py", "class Arbiter", "recognizing a web worker by the module `gunicorn.arbiter`"),
+    ("hypercorn", "asyncio/run.py", "def asyncio_worker", "recognizing one by the module `hypercorn.asyncio.run`"),
+    ("sse_starlette", "sse.py", "__self__", "letting it find uvicorn's server behind pydrm's signal handler"),
+]
+
 # These only work around versions that have them, so nothing is lost if a later one doesn't.
 WORKAROUNDS = []
 if aiohttp.__version__.startswith("3.12."):
@@ -132,6 +149,7 @@ def samples(loop, transport):
         "asyncio loop": loop,
         "asyncio TLS protocol": tls_protocol(loop),
         "executor job": thread._WorkItem(*[None] * (thread._WorkItem.__init__.__code__.co_argcount - 1)),
+        "HTTP connection": http.client.HTTPConnection("127.0.0.1"),
         "json decoder": json.JSONDecoder(),
         "picows variables": SimpleNamespace(**dict.fromkeys(picows.ws_connect.__code__.co_varnames)),
         "redis connection": Connection(),
@@ -192,12 +210,22 @@ def test_installed_libraries_have_every_name(run_scenario, loop, tmp_path):
             objects = samples(loop, connection.transport)
             assert not [
                 f"{owner} has no {name}, which pydrm uses for {reason}"
-                for owner, names, reason in REQUIRED + OPTIONAL + UNCHECKED + WORKAROUNDS
+                for owner, names, reason in REQUIRED + OPTIONAL + UNCHECKED + UNNOTICED + WORKAROUNDS
                 for name in names.split()
                 if not hasattr(objects[owner] if owner in objects else pkgutil.resolve_name(owner), name)
             ]
 
     run_scenario(scenario)
+
+
+@pytest.mark.parametrize(
+    ("package", "file", "text", "reason"), UNNOTICED_IN_FILES, ids=["gunicorn", "hypercorn", "sse"]
+)
+def test_installed_web_servers_have_every_name(package, file, text, reason):
+    if (spec := importlib.util.find_spec(package)) is None:
+        pytest.skip(f"{package} is not installed")
+
+    assert text in (Path(spec.origin).parent / file).read_text(), reason
 
 
 def test_installed_libraries_cause_no_warning(each_transport, run_scenario, warned, tmp_path):
@@ -228,6 +256,11 @@ def test_one_warning_names_the_library_and_the_consequence(owner, start, caplog,
 
     assert [undocumented.provides(owner, "gone", "it is slow") for _ in range(2)] == [False, False]
     assert caplog.messages == [f"{start}.gone, so it is slow. Upgrade pydrm, or return to the previous version"]
+
+
+def test_error_advises_what_helps_although_the_version_meets_the_requirements():
+    with pytest.raises(ImportError, match=r"Upgrade pydrm, or return to the previous version of aiohttp$"):
+        undocumented.require_methods(aiohttp.StreamReader, "gone")
 
 
 def test_long_stream_continues_without_total_bytes(hide, warned):
