@@ -373,6 +373,25 @@ async def test_two_connections_cover_every_symbol_in_a_rolling_restart_even_with
     assert (app.exchange.connections, app.exchange.gaps) == (4, set())
 
 
+@pytest.mark.slow
+@with_cluster
+async def test_shards_that_share_a_process_keep_their_symbols_and_trades_when_a_node_stops(cluster):
+    app = App(cluster, numbered(40), guide=True, shards=4)
+    app.exchange.delist("S0")
+    drm = await app.start_cluster()
+    await drm.add(app.resources())
+    await all_open(drm)
+    await app.subscribed(2)
+
+    await app.pages["b"]["drm"].stop()
+    await app.subscribed(2)
+    for symbol in numbered(1, 40):
+        await app.exchange.trade(symbol)
+
+    await until(lambda: len(app.stored) == 39)
+    assert (app.exchange.gaps, app.exchange.violations) == (set(), 0)
+
+
 @with_cluster
 async def test_changing_a_field_of_both_connections_leaves_no_gap(cluster):
     app = App(cluster, numbered(200), guide=True)
