@@ -66,6 +66,22 @@ class Provider:
         self._tokens = {}  # an event that is set when it ends
 
     async def respond(self, request):
+        try:
+            return await self._respond(request)
+        except ConnectionError:  # the client has left
+            return web.Response()
+
+    def expire(self, account):
+        """Invalidate the access tokens of *account*, and close their connections."""
+        for number in range(len(self._history[account])):
+            self._tokens[f"{account}:access-{number}"].set()
+
+    def idle(self, accounts, since):
+        """Return the resources of the intact *accounts* that have had no request accepted *since* that time."""
+        pairs = [(account, kind) for account in accounts if account not in self.revoked for kind in KINDS]
+        return [pair for pair in pairs if self.accepted.get(pair, 0) <= since]
+
+    async def _respond(self, request):
         if request.path == "/token":
             return await self._refresh(request)
         token, kind = request.headers["Authorization"].removeprefix("Bearer "), request.path.strip("/")
@@ -85,23 +101,12 @@ class Provider:
             return socket
         if kind == "stream":
             await (stream := web.StreamResponse(headers={"Content-Type": "text/event-stream"})).prepare(request)
-            with contextlib.suppress(ConnectionError):
-                while not ended.is_set():
-                    await stream.write(b": keepalive\n\n")
-                    with contextlib.suppress(TimeoutError):
-                        await asyncio.wait_for(ended.wait(), 15)
+            while not ended.is_set():
+                await stream.write(b": keepalive\n\n")
+                with contextlib.suppress(TimeoutError):
+                    await asyncio.wait_for(ended.wait(), 15)
             return stream
         return web.Response(text="ok")
-
-    def expire(self, account):
-        """Invalidate the access tokens of *account*, and close their connections."""
-        for number in range(len(self._history[account])):
-            self._tokens[f"{account}:access-{number}"].set()
-
-    def idle(self, accounts, since):
-        """Return the resources of the intact *accounts* that have had no request accepted *since* that time."""
-        pairs = [(account, kind) for account in accounts if account not in self.revoked for kind in KINDS]
-        return [pair for pair in pairs if self.accepted.get(pair, 0) <= since]
 
     async def _refresh(self, request):
         account, _, number = (await request.post())["refresh_token"].partition(":")
