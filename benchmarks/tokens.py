@@ -131,7 +131,8 @@ class Run:
         self._report(f"{len(self.accounts) - len(provider.revoked)} customers work, {len(provider.revoked)} are lost")
 
     def was_killed(self, refresh: Refresh) -> bool:
-        return refresh.node == "a" and 0 <= self.killed_at - refresh.began_at < self.provider.latency_s + SAVE_S
+        # The provider may read a request after its sender has died.
+        return refresh.node == "a" and abs(self.killed_at - refresh.began_at) < self.provider.latency_s + SAVE_S
 
     async def _restart(self, name: str) -> None:
         await self.start(name)
