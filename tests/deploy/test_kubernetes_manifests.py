@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+import tomllib
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -10,9 +12,10 @@ import yaml
 
 from tests.deploy.printed import DEPLOY
 
+MANIFESTS = sorted(DEPLOY.glob("kubernetes*.yaml"))
 PODS = {
     f"{path.stem}:{document['metadata']['name']}": document["spec"]["template"]["spec"]
-    for path in sorted(DEPLOY.glob("kubernetes*.yaml"))
+    for path in MANIFESTS
     for document in yaml.safe_load_all(path.read_text())
     if document["kind"] in ("Deployment", "StatefulSet")
 }
@@ -66,3 +69,10 @@ def test_pod_meets_the_restricted_security_level(pod: dict[str, Any]) -> None:
 @each_pod
 def test_services_set_no_variables(pod: dict[str, Any]) -> None:
     assert pod["enableServiceLinks"] is False
+
+
+@pytest.mark.parametrize("path", MANIFESTS, ids=lambda path: path.stem)
+def test_deploy_applies_edited_resources(path: Path) -> None:
+    [data] = [one["data"] for one in yaml.safe_load_all(path.read_text()) if one["kind"] == "ConfigMap"]
+
+    assert tomllib.loads(data["pydrm.toml"])["pydrm"]["apply_on_deploy"] is True

@@ -24,14 +24,14 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from tests.kubernetes.control_plane import HOST
 from tests.namespaces import Namespace
 
 if TYPE_CHECKING:
     from tests.kubernetes.lab import Lab
 
-__all__ = ["HOST", "Kubelet", "Pod"]
+__all__ = ["Kubelet", "Pod"]
 
-HOST = "10.88.0.1"
 _USER = 10001
 _BASE = "/api/v1/namespaces/default"
 _LEASES = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases"

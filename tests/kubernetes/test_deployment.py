@@ -1,5 +1,8 @@
 """
-The example Deployment under the real Kubernetes controllers, judged by the third party's connection log.
+Faults of the example Deployment under the real Kubernetes controllers, judged by the third party's connection log.
+
+tests/platforms runs the printed commands in real pods. These faults need a third machine or a firewall between pods, or
+would take too long there.
 
 The tests share one installation, and each leaves it healthy. The lab changes its resources and `lease_ttl`.
 """
@@ -26,16 +29,15 @@ import yaml
 from pydrm import Client, Websocket
 from pydrm.testing.witness import Witness
 from tests.deploy.services import DEPLOY, kubernetes_documents
+from tests.kubernetes.control_plane import HOST
 from tests.kubernetes.kubelet import Pod
-from tests.kubernetes.lab import HOST, Lab, started_lab
+from tests.kubernetes.lab import Lab, started_lab
 
 long_form = pytest.mark.skipif(os.environ.get("PYDRM_KUBERNETES") != "long", reason="tox -e kubernetes-long")
 
 TIMEOUT_S = 400
 ADMIN_PORT, PROBES_PORT = 8001, 8002
 CONFIGURED = frozenset(f"r{number}" for number in range(12))
-# How long the process of each bad release lives.
-CRASHES_AFTER_S = {"orders:crashes-soon": 25, "orders:crashes-at-once": 0}
 
 
 class Orders:
@@ -121,11 +123,9 @@ class Orders:
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Orders]:
     directory = tmp_path_factory.mktemp("lab")
-    images = {"orders:1": DEPLOY}
-    for name, seconds in CRASHES_AFTER_S.items():
-        images[name] = Path(shutil.copytree(DEPLOY, directory / f"image{seconds}"))
-        crash = f"\nimport os, threading\nthreading.Timer({seconds}, os._exit, [1]).start()\n"
-        (images[name] / "callbacks.py").write_text((DEPLOY / "callbacks.py").read_text() + crash)
+    broken = Path(shutil.copytree(DEPLOY, directory / "broken"))
+    (broken / "callbacks.py").write_text("import a_missing_module\n")
+    images = {"orders:1": DEPLOY, "orders:broken": broken}
     # Containers cannot write bytecode, and would compile every module at each start.
     compileall.compile_dir(DEPLOY.parents[1] / "pydrm", quiet=1)
     subprocess.run([sys.executable, "-c", "import aiohttp.web, fastapi, prometheus_client, uvicorn.main"], check=True)
@@ -149,24 +149,6 @@ def orders(installed: Orders, request: pytest.FixtureRequest) -> Iterator[Orders
     gap_s = max((gap.seconds for gap in diary.gaps(CONFIGURED, began)), default=0)
     with (installed.lab.directory / "gaps.txt").open("a") as report:
         report.write(f"{request.node.name}: the longest gap was {gap_s:.1f} s\n")
-
-
-def test_first_install_forms_the_cluster_and_reports_it(orders: Orders) -> None:
-    pods = orders.pods()
-
-    assert len({pod.kubelet for pod in pods}) == 3
-    assert orders.foundings() == ["formed"]
-    assert any("formed the empty cluster" in pod.log.read_text() for pod in pods)
-    assert any('pydrm_founded_timestamp_seconds{how="formed"}' in pod.get(PROBES_PORT, "/metrics")[1] for pod in pods)
-
-
-def test_two_containers_killed_at_once(orders: Orders) -> None:
-    before = orders.foundings()
-
-    orders.kill(*orders.pods()[:2])
-    orders.wait_healthy()
-
-    assert orders.foundings() == before
 
 
 def test_worker_with_the_same_label_does_not_stop_the_healing(orders: Orders) -> None:
@@ -219,42 +201,6 @@ def test_all_pods_deleted(orders: Orders) -> None:
     before = orders.foundings()
 
     orders.lab.kubectl("delete pod -l app=orders")
-    orders.wait_healthy()
-
-    assert orders.foundings() == before
-
-
-def test_release_that_crashes_after_25_seconds_stops_at_the_first_pod(orders: Orders) -> None:
-    orders.wait_rolled_out()
-    good = orders.pods()
-
-    orders.lab.kubectl("set image deploy/orders web=orders:crashes-soon")
-    orders.wait(lambda: any(pod.starts > 1 for pod in orders.pods() if pod not in good))
-    assert len(orders.pods()) == 4
-    orders.lab.kubectl("rollout undo deploy/orders")
-    orders.wait_rolled_out()
-    orders.wait_healthy()
-
-    assert orders.pods() == good
-
-
-@long_form
-def test_rollout_restart(orders: Orders) -> None:
-    old = orders.pods()
-
-    orders.lab.kubectl("rollout restart deploy/orders")
-    orders.wait_rolled_out()
-    orders.wait_healthy()
-
-    assert not {*old} & {*orders.pods()}
-    assert len({pod.kubelet for pod in orders.pods()}) == 3
-
-
-@long_form
-def test_all_containers_killed_at_once(orders: Orders) -> None:
-    before = orders.foundings()
-
-    orders.kill(*orders.pods())
     orders.wait_healthy()
 
     assert orders.foundings() == before
@@ -338,7 +284,7 @@ def test_command_from_the_status_ends_the_wait_for_crashing_pods(orders: Orders)
     orders.lab.kubectl("scale deploy/orders --replicas=0")
     orders.wait(lambda: not orders.pods())
     orders.expected = set(CONFIGURED)
-    orders.lab.kubectl("set image deploy/orders web=orders:crashes-at-once")
+    orders.lab.kubectl("set image deploy/orders web=orders:broken")
     orders.lab.kubectl("scale deploy/orders --replicas=3")
     orders.wait(lambda: sum(pod.starts >= 3 and not pod.is_running for pod in orders.pods()) == 3)
 
@@ -355,10 +301,10 @@ def test_command_from_the_status_ends_the_wait_for_crashing_pods(orders: Orders)
 def test_another_image_revives_crashing_pods_with_their_state(orders: Orders) -> None:
     (survivor, *broken), before = orders.pods(), orders.foundings()
     pods, client = " ".join(f"pod/{pod.name}" for pod in broken), orders.client(survivor)
-    orders.lab.kubectl(f"set image {pods} web=orders:crashes-at-once")
+    orders.lab.kubectl(f"set image {pods} web=orders:broken")
     orders.wait(lambda: "`kubectl set image pod/NAME CONTAINER=IMAGE`" in (client.status()["problem"] or ""))
 
-    orders.lab.kubectl(f"set image {pods} web=orders")
+    orders.lab.kubectl(f"set image {pods} web=orders:1")
     orders.wait_healthy()
 
     assert orders.foundings() == before
@@ -377,19 +323,6 @@ def test_missing_permission_is_reported_until_it_is_granted(orders: Orders) -> N
 
     rules = [one["rules"] for one in kubernetes_documents("kubernetes-replicas.yaml") if one["kind"] == "Role"]
     orders.lab.kubectl(f"patch role orders --patch '{json.dumps({'rules': rules[0]})}'")
-
-
-def test_documented_renewal_replaces_only_the_certificate(orders: Orders) -> None:
-    page = (DEPLOY.parents[1] / "docs/kubernetes.md").read_text().replace("\\\n", "")
-    [(renew, create, apply)] = re.findall(r"pydrm (certs .*)\nkubectl (.*)\| kubectl (.*)", page)
-    before = orders.lab.api("GET", "/api/v1/namespaces/default/secrets/orders")["data"]
-
-    subprocess.run([sys.executable, "-m", "pydrm", *renew.split()], cwd=orders.lab.directory, check=True)
-    orders.lab.kubectl(apply, stdin=orders.lab.kubectl(create))
-
-    after = orders.lab.api("GET", "/api/v1/namespaces/default/secrets/orders")["data"]
-    assert {name for name in before if after.get(name) != before[name]} == {"replicas.pem", "replicas.key"}
-    assert after.keys() == before.keys()
 
 
 def test_api_server_outage_closes_nothing(orders: Orders) -> None:
