@@ -1,7 +1,7 @@
 """
 Runs the OAuth recipe of docs/expiring-credentials.md on three processes and PostgreSQL, and counts the lost grants.
 
-    python -m benchmarks.tokens [--customers 200] [--one-token]    (with pydrm[dev] and PostgreSQL; about six minutes)
+    python -m benchmarks.tokens [--customers 200] [--one-token]    (with pydrm[dev] and PostgreSQL; about five minutes)
 
 Each customer has the page's four resources. Access tokens last two minutes, and the provider revokes a grant whose
 refresh token is sent twice. There is a rolling deploy, a restart of the database, and a SIGKILL. Before each, the
