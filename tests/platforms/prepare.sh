@@ -16,7 +16,7 @@ rm -rf base.tar bin cni conda debian root work
 mkdir -p bin work/debs work/source work/apt/lists/partial work/apt/cache/archives/partial work/apt/none
 
 echo "fetching the programs"
-# Compose rejects the buildx of both Debian and conda-forge, and uses the classic builder without one.
+# Compose rejects the buildx of both Debian 13 and conda-forge, and uses the classic builder without one.
 micromamba create -y -q -p "$top/conda" -c conda-forge docker-cli 'docker-compose>=5' \
     kubernetes-server kubernetes-node kubernetes-client etcd coredns
 # Debian 12 has Docker 20, so the engine comes from Debian 13.
