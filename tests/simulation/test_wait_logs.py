@@ -53,6 +53,18 @@ def test_wait_for_readiness_ends_once(caplog, monkeypatch):
         assert warned(caplog) == ["node.joining", "node.joined"]
 
 
+def test_stopping_node_does_not_log_that_it_is_ready(caplog, monkeypatch):
+    with SimulatedCluster(1, nodes=1) as cluster:
+        monkeypatch.setattr(RunningNode, "delays_rollout", lambda node: "" if node.is_leaving else "not connected")
+        monkeypatch.setattr(RunningNode, "_leave", lambda node: node._clock.sleep(2 * PROGRESS_S))
+        cluster.run(2 * PROGRESS_S + 1)
+
+        cluster.stop("a")
+        cluster.run(3 * PROGRESS_S)
+
+        assert warned(caplog) == ["node.joining"]
+
+
 @pytest.mark.parametrize("count", [0, 3])
 def test_return_of_a_lease_is_a_warning_only_if_its_loss_was(caplog, count):
     cluster = holding(count)
