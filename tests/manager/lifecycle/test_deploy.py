@@ -79,6 +79,21 @@ def test_each_node_that_warns_of_a_pending_configuration_logs_the_end(
 
 
 @pytest.mark.slow
+def test_second_start_does_not_advise_the_setting_that_is_on(
+    cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    """`drm.run()` inside `async with drm` calls `start` again."""
+    deploy(cluster, "abc", OLD)
+    deploy(cluster, "a", NEW)
+
+    started = cluster.nodes["a"].host.app.create_task(manager(cluster).start())
+    cluster.run(1.0)
+
+    started.result()
+    assert [record.event_name for record in caplog.records] == ["config.pending"]
+
+
+@pytest.mark.slow
 def test_an_aborted_deploy_changes_nothing_in_the_end(cluster: SimulatedCluster) -> None:
     deploy(cluster, "abc", OLD)
     state = cluster.nodes["b"].state
