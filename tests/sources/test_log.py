@@ -73,6 +73,18 @@ async def test_end_of_a_problem_in_the_list_is_a_warning(cluster):
 
 
 @with_cluster
+async def test_fetch_without_a_list_does_not_end_a_problem(cluster):
+    await add_plugin(cluster, itertools.chain([[{"id": "no-kind"}]], [None] * 10, itertools.repeat([])))
+    await asyncio.sleep(5)
+    assert [record.event_name for record in cluster.records if record.levelname == "WARNING"] == ["source.problem"]
+
+    await asyncio.sleep(15)
+
+    warnings = [record.event_name for record in cluster.records if record.levelname == "WARNING"]
+    assert warnings == ["source.problem", "source.read"]
+
+
+@with_cluster
 async def test_many_sources_at_one_host_are_counted(cluster):
     async def respond(request):
         return web.Response(status=500)
