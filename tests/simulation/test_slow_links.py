@@ -86,6 +86,23 @@ def test_resources_leave_a_slow_follower_until_its_link_is_fast(guarded: bool, d
     assert warnings[-1].event_name == "node.joined"
 
 
+def test_a_node_that_gives_up_but_keeps_its_lease_logs_the_next_renewal(caplog):
+    cluster, _, slow = started(guarded=False)
+    incarnation = cluster.nodes[slow].state.nodes[slow].incarnation
+    delay(cluster, 1.2, lambda source, target: target == slow)
+    for _ in range(1000):
+        cluster.run(0.01)
+        if "too long to keep resources open" in caplog.text:
+            break
+
+    del cluster.network.latency
+    cluster.run(10.0)
+
+    assert cluster.nodes[slow].state.nodes[slow].incarnation == incarnation
+    assert caplog.text.count("this node renews its lease again") == 1
+    assert loads(cluster) == [1, 1, 1]
+
+
 def test_a_slow_follower_joins_again_when_the_lease_is_raised():
     cluster, leads, slow = started()
     delay(cluster, 2.2, lambda source, target: source == slow)
