@@ -4,12 +4,16 @@ import asyncio
 import ssl
 
 import pytest
+from aiohttp import web
 
-from pydrm import Resource, ResourceManager
+from pydrm import HttpPoll, Resource, ResourceManager
+from tests.docs import three_nodes
 from tests.docs.pages import blocks
 from tests.handlers.self_signed import SelfSigned
+from tests.real_kinds.cluster import with_cluster
 from tests.waiting import until
 
+[CODE] = [block.code for block in blocks("python") if "def write_certificates" in block.code]
 WEBHOOK = {"topics": "t", "secret": "whsec_" + "A" * 32, "allow": ["127.0.0.1/32"], "retry_schedule": [1] * 50}
 
 
@@ -24,7 +28,6 @@ WEBHOOK = {"topics": "t", "secret": "whsec_" + "A" * 32, "allow": ["127.0.0.1/32
     ],
 )
 def test_stored_certificate_and_its_renewal_are_each_loaded_once(tmp_path, monkeypatch, kind, scheme, hook, fields):
-    [code] = [block.code for block in blocks("python") if "def write_certificates" in block.code]
     own, first, renewed = (SelfSigned(tmp_path / name) for name in ("server", "first", "renewed"))
     context = own.context()
     context.verify_mode = ssl.CERT_REQUIRED
@@ -47,7 +50,7 @@ def test_stored_certificate_and_its_renewal_are_each_loaded_once(tmp_path, monke
 
     async def scenario():
         drm = ResourceManager(cluster="docs", node="a", lease_ttl=60, stall_timeout=60)
-        exec(code.replace("on_connect", hook), {"drm": drm, "load_pems": load_pems})
+        exec(CODE.replace("on_connect", hook), {"drm": drm, "load_pems": load_pems})
         async with await asyncio.start_server(record, "127.0.0.1", 0, ssl=context) as server, drm:
             url = f"{scheme}://127.0.0.1:{server.sockets[0].getsockname()[1]}/"
             await drm.add(Resource("r", kind=kind, url=url, **{hook: "certificates"}, **paths, **fields))
@@ -59,3 +62,47 @@ def test_stored_certificate_and_its_renewal_are_each_loaded_once(tmp_path, monke
     assert clients[:2] == ["first", "first"]
     assert len(loads) == 2
     assert (tmp_path / "tls_key").stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.slow
+@with_cluster
+async def test_each_resource_shows_its_customers_certificate_and_leaves_its_files(cluster, tmp_path):
+    """The nodes share one directory here."""
+    own, *_ = pairs = [SelfSigned(tmp_path / name) for name in ("server", "ann", "bob")]
+    context = own.context()
+    context.verify_mode = ssl.CERT_REQUIRED
+    for pair in pairs:
+        context.load_verify_locations(pair.certificate)
+    ids, seen = [f"{customer}{number}" for customer in ("ann", "bob") for number in range(3)], set()
+    paths = {id: {field: tmp_path / f"{id}.{field}" for field in ("tls_ca", "tls_cert", "tls_key")} for id in ids}
+
+    async def load_pems(id):
+        files = [own.certificate, tmp_path / id[:3] / "server.pem", tmp_path / id[:3] / "server.key"]
+        return {field: file.read_bytes() for field, file in zip(paths[id], files, strict=True)}
+
+    async def respond(request):
+        seen.add((request.path.strip("/"), request.get_extra_info("peercert")["subject"][0][0][1]))
+        return web.Response()
+
+    async def check_requests():
+        seen.clear()
+        await three_nodes.until(lambda: len(seen) >= len(ids))
+        assert seen == {(id, id[:3]) for id in ids}
+
+    server = await asyncio.get_running_loop().create_server(web.Server(respond), "127.0.0.1", 0, ssl=context)
+    cluster.cleanups.callback(server.close)
+    url = f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}/{{id}}"
+    code = CODE.replace("on_connect", "on_request")
+    nodes = await three_nodes.start_three(cluster, lambda drm: exec(code, {"drm": drm, "load_pems": load_pems}))
+    for id in ids:
+        files = {field: str(path) for field, path in paths[id].items()}
+        await nodes["a"].add(HttpPoll(id, url=url, interval=5, on_request="certificates", budget=id[:3], **files))
+    await three_nodes.all_open(nodes["a"])
+    await check_requests()
+
+    await nodes["b"].stop()
+    await check_requests()
+    await nodes["a"].remove(*ids)
+    await three_nodes.until(lambda: not nodes["a"].resources())
+
+    assert all(path.exists() for files in paths.values() for path in files.values())
