@@ -12,7 +12,7 @@ from tests.docs.grants import TABLE
 from tests.docs.postgres_app import code_with, printed_pool
 from tests.handlers.http_server import site
 from tests.servers import postgres
-from tests.waiting import PATIENCE_S, until
+from tests.waiting import PATIENCE_S, collect_garbage, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.anyio]
 
@@ -34,12 +34,14 @@ class World:
         grant: Members that replace those of each grant.
         responds: While it is clear, the endpoint withholds its responses.
         faults: Whether each of the next saves fails "before" or "after" its commit.
+        faulty: Part of the statement to which the faults apply, if that isn't the save.
     """
 
     def __init__(self, sql, address, patience_s=PATIENCE_S):
         self.sql, self.valid, self.status, self.grant, self.requests, self.faults = sql, "r", 200, {}, [], []
         self.statements, self.responds = 0, asyncio.Event()
         self.responds.set()
+        self.faulty = "set refresh_token"
         code = code_with("def refresh(").replace("drm = ResourceManager.load()", "") + code_with("def access_token")
         code = code.replace("timeout(9)", f"timeout({patience_s})").replace("Timeout(30)", f"Timeout({PATIENCE_S})")
         self._holds = {}
@@ -58,7 +60,7 @@ class World:
 
     async def _sql(self, statement, values):
         self.statements += 1
-        fault = self.faults.pop(0) if self.faults and "set refresh_token" in statement else None
+        fault = self.faults.pop(0) if self.faults and self.faulty in statement else None
         if fault != "before":
             rows = await self.sql(statement, values)
         if fault:
@@ -146,6 +148,9 @@ async def test_link_survives_a_cancelled_hook(world):
     await until(lambda: world.requests)
 
     hook.cancel()
+    await asyncio.wait([hook])
+    del hook
+    collect_garbage()  # the event loop refers to the shielded task only weakly
     world.responds.set()
 
     assert await world.tokens() == {"a1"}
@@ -156,6 +161,33 @@ async def test_lock_of_a_crashed_node_expires(world):
     await world.sql("update grants set locked_until = now() + interval '1 second'")
 
     assert await world.tokens() == {"a1"}
+
+
+@pytest.mark.parametrize(
+    ("faulty", "fault"),
+    [("returning refresh_token", "after"), ("set locked_until = default", "before")],
+    ids=["lock", "unlock"],
+)
+async def test_lock_that_a_database_error_leaves_set_expires_and_keeps_the_link(world, faulty, fault):
+    world.status, world.faulty, world.faults = 503, faulty, [fault]
+    with pytest.raises(ConnectionResetError):
+        await world.log_in()
+    world.status = 200
+    assert await world.sql("select locked_until > now() from grants") == [(True,)]
+
+    await world.sql("update grants set locked_until = locked_until - interval '1 minute'")
+
+    assert len(await world.tokens()) == 1
+    assert await world.stored() == "r+"
+
+
+async def test_account_without_a_row_fails_until_it_is_linked(world):
+    with pytest.raises(ValueError, match="unpack"):
+        await world.log_in(account="bob")
+
+    await world.sql(LINK, ["bob", "r"])
+
+    assert (await world.log_in(account="bob"))[0] == "a1"
 
 
 async def test_wait_for_the_lock_ends_before_the_hook_times_out(world):
