@@ -10,7 +10,8 @@ http://localhost:8000/docs lists all the routes. With PYDRM_ADMIN=8001 in the en
 and the page at http://localhost:8001 show the cluster's state.
 
 This is a cluster of one node. With PYDRM_NODE, PYDRM_PEERS and the other settings of docs/configuration.md, each
-replica is a node of one cluster, and takes over the connections of a replica that fails.
+replica is a node of one cluster, and takes over the connections of a replica that fails. The replicas must share the
+database, so on several machines, replace the SQLite file with a database server.
 """
 
 from __future__ import annotations

@@ -1,4 +1,5 @@
 import asyncio
+import contextlib
 import socket
 import threading
 import time
@@ -13,6 +14,7 @@ from inbox.node import log_in, make_node, store_event
 from provider import Provider
 
 from pydrm import Client
+from pydrm.testing.ports import Ports
 
 
 def until(condition):
@@ -120,6 +122,41 @@ def test_bulk_deletion_closes_its_connections(start_node, provider, browser):
     browser.post("/admin/inbox/customer/", {"action": "delete_selected", "_selected_action": selected, "post": "yes"})
 
     until(lambda: {login for _, login in +provider.connections} == {"c0", "c1"})
+
+
+def test_three_nodes_store_each_message_once_when_one_leaves(provider, monkeypatch):
+    logins = [f"c{number}" for number in range(3)]
+    Customer.objects.bulk_create(Customer(login=login, password="secret") for login in logins)
+
+    def send_and_wait(count):
+        for login in logins:
+            provider.subjects[login].append(login)
+        until(lambda: Mail.objects.count() == Event.objects.count() == count * len(logins))
+
+    async def scenario(address):
+        async with contextlib.AsyncExitStack() as stack:
+            nodes = {}
+            for name in "abc":
+                with monkeypatch.context() as patch:
+                    patch.setenv("PYDRM_CLUSTER", "inbox")
+                    patch.setenv("PYDRM_NODE", name)
+                    patch.setenv("PYDRM_PEERS", f"a={address}")
+                    patch.setenv(*(("PYDRM_BIND", address) if name == "a" else ("PYDRM_ROLE", "worker")))
+                    nodes[name] = await stack.enter_async_context(make_node())
+            await asyncio.to_thread(send_and_wait, 1)
+            await nodes["a"].balance()
+            await asyncio.to_thread(until, lambda: {row["holder"] for row in nodes["a"].resources()} >= set(nodes))
+
+            await nodes["b"].stop()
+
+            await asyncio.to_thread(send_and_wait, 2)
+
+    with Ports() as ports:
+        asyncio.run(scenario(f"127.0.0.1:{ports.reserve()}"))
+
+    expected = sorted((login, login) for login in logins * 2)
+    assert sorted(Mail.objects.values_list("customer__login", "subject")) == expected
+    assert sorted(Event.objects.values_list("customer__login", "data__subject")) == expected
 
 
 def test_slow_customer_delays_no_other(start_node, provider, monkeypatch):

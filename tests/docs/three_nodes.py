@@ -2,7 +2,22 @@
 
 import asyncio
 
+from pydrm import ResourceManager
 from pydrm.testing.ports import Ports
+
+
+class RealCluster:
+    """Starts the nodes in real time instead, for a real server. The exit stack *cleanups* stops them."""
+
+    def __init__(self, cleanups):
+        self.cleanups = cleanups
+
+    async def start_node(self, register, name, **settings):
+        drm = ResourceManager(cluster="test", node=name, lease_ttl=60, stall_timeout=60, **settings)
+        register(drm)
+        await drm.start()
+        self.cleanups.push_async_callback(drm.stop)
+        return drm
 
 
 async def start_three(cluster, register, **settings):

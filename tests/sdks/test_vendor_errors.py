@@ -9,6 +9,7 @@ import threading
 
 import pytest
 
+from pydrm import Resource
 from tests.docs.pages import blocks
 from tests.sdks.bots import RECIPES, WRAPPERS, run
 
@@ -318,6 +319,18 @@ def test_deleted_nats_consumer_is_created_again():
         await bots.verify()
 
         assert bots.ann.stored() == {1, 2}
+
+    run(scenario, "nats")
+
+
+@pytest.mark.parametrize("id", ["ann/orders", "ann.orders"])
+def test_id_that_cannot_name_a_nats_consumer_is_reported(id):
+    async def scenario(bots):
+        await bots.start()
+
+        await bots.drm.add(Resource.from_dict(bots.resource("ann").to_dict() | {"id": id}))
+
+        await bots.until(lambda: "invalid consumer name" in (bots.drm.resource(id)["detail"] or ""))
 
     run(scenario, "nats")
 
