@@ -17,7 +17,7 @@ CASES = {
     "each only once": ([used(12), used(14), used(15), used(15)], ["low", "used"]),
     "lowered limit": ([used(5), used(5, limit=3)], ["used"]),
     "a few expire": ([used(15), used(13), used(15)], ["used", "used"]),
-    "raised limit": ([used(15), used(15, limit=30), used(24, limit=30)], ["used", "low"]),
+    "raised limit": ([used(15), used(15, limit=30), used(24, limit=30)], ["used", "end", "low"]),
     "removed budget": ([used(15), None, used(15)], ["used", "used"]),
     "another group": ([used(15), Budget("bank"), used(15)], ["used"]),
 }
@@ -30,4 +30,7 @@ def test_warnings(budgets, expected, caplog):
     for budget in budgets:
         warnings.changed(budget.group if budget else "shop", budget)
 
-    assert [record.event_name.removeprefix("budget.sessions_") for record in caplog.records] == expected
+    assert [
+        "end" if "enough sessions again" in record.message else record.event_name.removeprefix("budget.sessions_")
+        for record in caplog.records
+    ] == expected
