@@ -155,6 +155,7 @@ def test_alert_fires_and_stays_on_for_a_customer_who_stays_broken(tmp_path: Path
             if scrape == 44:
                 ann.fault = Fault.NONE
             for name, node in cluster.nodes.items():
+                series[f'up{{job="pydrm", instance="{name}"}}'].append("1")
                 for family in node.manager.collector().collect():
                     for sample in family.samples if family.name.startswith("pydrm_cluster_failing") else ():
                         labels = f'job="pydrm", instance="{name}", origin="{sample.labels["origin"]}"'
