@@ -1,5 +1,7 @@
 from __future__ import annotations
 
+import os
+import select
 import signal
 import tomllib
 from pathlib import Path
@@ -70,6 +72,17 @@ def test_a_cluster_without_a_directory_of_its_own_leaves_nothing_behind() -> Non
         assert directory.exists()
 
     assert not directory.exists()
+
+
+def test_closing_a_cluster_also_kills_the_workers_of_its_nodes(tmp_path: Path) -> None:
+    os.mkfifo(pipe := tmp_path / "pipe")
+    with ProcessCluster("a", program=["sh", "-c", 'sleep 120 > "$0" & wait', str(pipe)]) as cluster:
+        cluster.start()
+        with pipe.open("rb") as worker:
+            cluster.close()
+
+            # The pipe becomes readable when its only writer has exited.
+            assert select.select([worker], [], [], PATIENCE_S)[0]
 
 
 @pytest.fixture
