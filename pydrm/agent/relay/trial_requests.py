@@ -35,6 +35,8 @@ _POLL_S = 0.05
 # The end of the timeout is reserved for the response, so that a receiver that hangs is a result and not an error.
 _RESPONSE_FRACTION, _RESPONSE_MAX_S = 0.2, 1.5
 
+_event_of = msgspec.msgpack.Decoder(Event).decode
+
 
 class WebhookTests:
     """Both sides of a test. Use it only on the application's event loop."""
@@ -97,7 +99,7 @@ class WebhookTests:
             if hold.held_back or handle.condition in (Condition.RETRYING, Condition.FAILED):
                 return OrderResponse("not-open", f"it cannot start: {handle.detail}")
             return OrderResponse("not-held")
-        event = msgspec.msgpack.decode(order.content, type=Event)
+        event = _event_of(order.content)
         if limit := self._limit(hold):
             return OrderResponse("rate-limited", limit)
         self._busy.add(order.resource)
