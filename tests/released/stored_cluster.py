@@ -42,6 +42,7 @@ RELEASES = {
     "9d284c3": 9,
     "c070915": 9,
     "7d0dec8": 9,
+    "8befec8": 9,
 }
 
 # In the archive, beside the directories: what the nodes showed just before they were killed.
