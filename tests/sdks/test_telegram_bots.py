@@ -1,4 +1,4 @@
-"""Bots as their SDKs' tutorials write them, under `run`."""
+"""Telegram bots as their SDKs' tutorials write them, under `run`."""
 
 import asyncio
 import os
@@ -9,25 +9,7 @@ from functools import partial
 import pytest
 
 from tests.docs.pages import ROOT, blocks
-from tests.sdks.bots import fail_briefly, move, run, until_open
-
-
-async def start(bots, create_handler, **options):
-    """Start two nodes. *create_handler* is called once for each, with its name, as the bot's script would be run."""
-
-    def set_up(drm):
-        nodes[node := drm.status()["node"]] = drm
-        drm.handler(bots.client, create_handler(node), **options)
-
-    def edit(source, module):
-        module["set_up"] = set_up
-        return "import discord" if bots.client == "discord" else ""
-
-    bots.edit, nodes = edit, {}
-    await bots.start(on_two_nodes=True)
-    await until_open(bots, "a")
-    await bots.drm.uncordon("b")
-    return nodes
+from tests.sdks.bots import fail_briefly, move, run, start
 
 
 def telegram_bot(bots, listener, events, node, *, concurrently=True, block=True):
@@ -200,33 +182,7 @@ def test_telegram_ids_may_restart(client):
     run(scenario, client)
 
 
-def chat_bot(bots, listener, node, **options):
-    """Return a handler whose bot passes each text to *listener*, with the SDK's defaults."""
-    if bots.client == "slack":
-        return slack_app(bots, node, listener=listener)
-    if bots.client != "discord":
-        return telegram_bot(bots, listener, [], node, **options)
-
-    import discord
-
-    from pydrm.integrations.discord import run
-
-    def build():
-        client = discord.Client(intents=discord.Intents.default())
-
-        @client.event
-        async def on_message(message):
-            await listener(message.content)
-
-        return client
-
-    return partial(run, build=build, token=f"ann-{node}")
-
-
-@pytest.mark.parametrize(
-    ("client", "options"),
-    [*((client, {}) for client in ("aiogram", "telegram", "slack", "discord")), ("telegram", {"block": False})],
-)
+@pytest.mark.parametrize(("client", "options"), [("aiogram", {}), ("telegram", {}), ("telegram", {"block": False})])
 def test_stopping_node_lets_a_slow_listener_finish(client, options):
     async def scenario(bots):
         async def listener(text):
@@ -235,7 +191,7 @@ def test_stopping_node_lets_a_slow_listener_finish(client, options):
             finished.append(text)
 
         finished = []
-        nodes = await start(bots, partial(chat_bot, bots, listener, **options), close_timeout=15)
+        nodes = await start(bots, partial(telegram_bot, bots, listener, [], **options), close_timeout=15)
         await bots.vendor.send(bots.ann)
         await asyncio.sleep(1)
 
@@ -396,151 +352,6 @@ def test_stopped_telegram_application_is_not_run_again():
     run(scenario, "telegram")
 
 
-def slack_app(bots, node, *, is_async=True, listener=None, **options):
-    from slack_bolt import App
-    from slack_bolt.async_app import AsyncApp
-
-    from pydrm.integrations.slack_bolt import run
-
-    def on_message(event):
-        bots.stored.append(event["text"])
-
-    def on_command(ack, command):
-        return ack(f"{node} got {command['text']}")
-
-    async def on_async_message(event):
-        await (listener or bots._store)(event["text"])
-
-    async def on_async_command(ack, command):
-        await on_command(ack, command)
-
-    if is_async:
-        app = AsyncApp(token=f"xoxb-ann-{node}", **options)
-    else:
-        app = App(token=f"xoxb-ann-{node}", token_verification_enabled=False, **options)
-    app.client.base_url = f"{bots.vendor.url}/api/"
-    app.event("message")(on_async_message if is_async else on_message)
-    app.command("/echo")(on_async_command if is_async else on_command)
-    return partial(run, app=app, app_token=f"xapp-ann-{node}")
-
-
-@pytest.mark.parametrize("is_async", [True, False], ids=["AsyncApp", "App"])
-def test_slack_app_gets_events_and_responds_to_commands_across_moves(is_async):
-    async def scenario(bots):
-        await start(bots, partial(slack_app, bots, is_async=is_async, process_before_response=True))
-
-        for count, node in enumerate("bab", 1):
-            await move(bots, node)
-            await bots.verify()
-            command = {"command": "/echo", "text": "hi", "team_id": "T1", "user_id": "U1"}
-            await bots.vendor.push(bots.ann, {"type": "slash_commands", "envelope_id": "0", "payload": command})
-            await bots.until(lambda count=count: len(bots.ann.responses) == count)
-
-        assert [response["text"] for response in bots.ann.responses] == ["b got hi", "a got hi", "b got hi"]
-
-    run(scenario, "slack", in_real_time=not is_async)
-
-
-def test_slack_event_is_not_acknowledged_if_bolt_cannot_check_the_token():
-    async def scenario(bots):
-        await start(bots, partial(slack_app, bots, process_before_response=True))
-        bots.vendor._failure, bots.vendor._failing_path = (500, 0), "auth.test"
-
-        await bots.vendor.send(bots.ann)
-        await asyncio.sleep(5)
-
-        assert (bots.vendor.rejections, bots.ann.acknowledged, bots.ann.responses) == (1, set(), [])
-
-    run(scenario, "slack")
-
-
-@pytest.mark.parametrize(
-    ("reason", "cause"),
-    [("link_disabled", "Socket Mode is turned off"), ("too_many_websockets", "the app has too many connections")],
-)
-def test_slack_app_reports_why_it_was_disconnected(reason, cause):
-    async def scenario(bots):
-        await start(bots, partial(slack_app, bots))
-
-        await bots.vendor.push(bots.ann, {"type": "disconnect", "reason": reason})
-
-        await bots.until(lambda: bots.row()["cause"] == cause)
-        await bots.verify()
-
-    run(scenario, "slack")
-
-
-def test_discord_bot_moves_back_and_runs_its_loop_only_on_the_holder():
-    import discord
-    from discord.ext import tasks
-
-    from pydrm.integrations.discord import run as run_client
-
-    ticks = []
-
-    async def scenario(bots):
-        def build(node):
-            client = discord.Client(intents=discord.Intents.default())
-
-            @tasks.loop(seconds=1)
-            async def tick():
-                ticks.append(node)
-                await asyncio.sleep(1)  # discord.py schedules by the wall clock, which isn't virtual
-
-            @client.event
-            async def on_connect():
-                tick.start()
-
-            @client.event
-            async def on_message(message):
-                await bots._store(message.content)
-
-            return client
-
-        await start(bots, lambda node: partial(run_client, build=partial(build, node), token=f"ann-{node}"))
-        for node in "bab":
-            await move(bots, node)
-            ticks.clear()
-            await asyncio.sleep(100)
-            await bots.verify()
-            assert set(ticks) == {node}
-
-    run(scenario, "discord")
-
-
-@pytest.mark.parametrize("shards", [None, 1])
-def test_discord_bot_may_set_up_slowly_and_close_itself(shards):
-    import discord
-    from discord.ext import commands
-
-    from pydrm.integrations.discord import run as run_client
-
-    async def scenario(bots):
-        class Bot(commands.AutoShardedBot if shards else commands.Bot):
-            async def setup_hook(self):
-                clients.append(self)
-                await asyncio.sleep(33 if len(clients) == 1 else 0)
-
-            async def on_message(self, message):
-                await bots._store(message.content)
-                if message.content == "ann 1":
-                    await self.close()
-
-        clients = []
-        build = partial(Bot, [], intents=discord.Intents.default(), shard_count=shards)
-        await start(bots, lambda node: partial(run_client, build=build, token=f"ann-{node}"))
-        await bots.vendor.send(bots.ann)
-        await bots.until(lambda: len(clients) == 2)
-        await until_open(bots, "a")
-
-        await move(bots, "b")
-
-        await bots.verify()
-        assert [client.is_closed() for client in clients] == [True, True, False]
-
-    run(scenario, "discord")
-
-
 @both_telegrams
 def test_database_outage_stays_visible_while_it_blocks_further_updates(client):
     async def scenario(bots):
@@ -569,8 +380,6 @@ def test_database_outage_stays_visible_while_it_blocks_further_updates(client):
     [
         ("aiogram", "aiogram"),
         ("telegram", "python-telegram-bot"),
-        ("slack_bolt", "slack-bolt"),
-        ("discord", "discord.py"),
     ],
 )
 def test_missing_sdk_is_named(module, package):
