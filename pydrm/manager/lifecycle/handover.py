@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import math
 from collections.abc import Callable
+from typing import Any
 
 from pydrm.agent.agent import Agent
 from pydrm.config.config import Config
@@ -16,6 +17,7 @@ from pydrm.engine import Engine
 from pydrm.errors import DrmError
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
+from pydrm.system.stop_delays import delaying_tasks
 from pydrm.text.plural import counted
 
 logger = get_logger("pydrm.node")
@@ -40,6 +42,9 @@ class Handover:
 
     Args:
         has_failed: Returns whether the node has failed, which aborts the handover.
+
+    Attributes:
+        deadline: When `drain_timeout` ends, on *clock*.
     """
 
     def __init__(
@@ -50,7 +55,7 @@ class Handover:
         self._agent = agent
         self._clock = clock
         self._has_failed = has_failed
-        self._deadline = clock.now() + config.drain_timeout
+        self.deadline = clock.now() + config.drain_timeout
         self._quorum_lost_at = math.inf
 
     async def run(self) -> None:
@@ -70,7 +75,7 @@ class Handover:
             left = [resource for resource, _ in self._engine.state.held_by(*me)]
             if left:
                 why = f"no other node could take {'it' if len(left) == 1 else 'them'}"
-                if self._clock.now() >= self._deadline:
+                if self._clock.now() >= self.deadline:
                     why = _too_slow(self._clock.now() - began, at_first - len(left), len(left))
                 logger.warning(
                     "%s not handed over, because %s: %s",
@@ -92,7 +97,7 @@ class Handover:
 
     def has_time(self) -> bool:
         """Return whether `drain_timeout` has not elapsed, and the node has not failed."""
-        return self._clock.now() < self._deadline and not self._has_failed()
+        return self._clock.now() < self.deadline and not self._has_failed()
 
     def has_quorum(self) -> bool:
         """Return false once calls of this method have seen no quorum for `MAJORITY_LOST_S`."""
@@ -122,6 +127,23 @@ async def wait_for_successor(engine: Engine, clock: Clock) -> None:
         async with asyncio.timeout(_SUCCESSOR_TIMEOUT_S):
             while not await engine.step_down():
                 await clock.sleep(POLL_S)
+
+
+async def wait_for_delaying_tasks(node: str, clock: Clock, deadline: float) -> None:
+    """Wait until *deadline* for the tasks that were passed to `delay_stop`, including those that start meanwhile."""
+    if tasks := delaying_tasks():
+        extra = event("node.stop_delayed", node=node)
+        logger.info("waiting for %s before stopping: %s", counted(len(tasks), "task"), _names(tasks), extra=extra)
+    while tasks and (left_s := deadline - clock.now()) > 0:
+        await asyncio.wait(tasks, timeout=left_s)
+        tasks = delaying_tasks()
+    if tasks:
+        text = "drain_timeout elapsed, so the node stops without waiting for %s: %s"
+        logger.warning(text, counted(len(tasks), "task"), _names(tasks), extra=event("node.stop_overdue", node=node))
+
+
+def _names(tasks: list[asyncio.Task[Any]]) -> str:
+    return ", ".join(sorted({task.get_name() for task in tasks})[:_NAMED])
 
 
 def _too_slow(seconds: float, moved: int, left: int) -> str:
