@@ -110,6 +110,7 @@ const LOST = {
   overflowed_messages: "dropped from a full queue",
   undecodable_messages: "not valid JSON",
   cut_off_entries: "trimmed by Redis before they were read",
+  discarded_messages: "discarded by a handler or callback",
 };
 
 /** Show how many messages did not reach the app. */

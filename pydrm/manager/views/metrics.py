@@ -34,6 +34,7 @@ def reading_of(config: Config, node: RunningNode | None, counts: Counts, *, now:
         "overflow": counts.overflowed_messages,
         "undecodable": counts.undecodable_messages,
         "cut off": counts.cut_off_entries,
+        "discarded": counts.discarded_messages,
     }
     return Reading(
         cluster=config.cluster,
