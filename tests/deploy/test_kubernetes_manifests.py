@@ -25,6 +25,16 @@ each_pod = pytest.mark.parametrize("pod", PODS.values(), ids=PODS)
 
 
 @each_pod
+def test_rollout_waits_for_readiness_and_a_lost_quorum_restarts_nothing(pod: dict[str, Any]) -> None:
+    """/livez passes before a node has joined, and /readyz may fail for as long as the other voters are down."""
+    [container] = pod["containers"]
+
+    paths = [container[f"{probe}Probe"]["httpGet"]["path"] for probe in ("startup", "liveness", "readiness")]
+
+    assert paths == ["/livez", "/livez", "/readyz"]
+
+
+@each_pod
 def test_slow_start_has_five_minutes(pod: dict[str, Any]) -> None:
     """Without a startup probe, the liveness probe kills a container that needs more than 20 to 30 s."""
     [container] = pod["containers"]
