@@ -309,6 +309,33 @@ def test_a_callback_that_raises_temporary_gets_the_same_entry_again(tmp_path: Pa
     run_scenario(tmp_path, scenario)
 
 
+def test_temporary_in_a_task_group_gets_the_same_entry_again(tmp_path: Path) -> None:
+    async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
+        told: list[str] = []
+
+        async def store() -> None:
+            if len(told) == 1:
+                raise Temporary("the database is away", delay=0.05)
+
+        async def in_parallel(entry: Entry) -> None:
+            told.append(entry.data["n"])
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(store())
+                tasks.create_task(store())
+
+        inbox.callbacks.register("in_parallel", in_parallel)
+        held = Held(inbox.kind, resource(server, on_message="in_parallel"))
+        await held.until_open()
+        await add(writer, 1, 2)
+        await until(lambda: "2" in told)
+        await held.release()
+
+        assert told == ["1", "1", "2"]
+        assert inbox.kind.counts.callback_failures == 0
+
+    run_scenario(tmp_path, scenario)
+
+
 def test_position_is_saved_after_the_callback(tmp_path: Path) -> None:
     async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         at_work, go = asyncio.Event(), asyncio.Event()
