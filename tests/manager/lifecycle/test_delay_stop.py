@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import math
 import weakref
 
 import pytest
@@ -67,6 +68,19 @@ async def test_stop_gives_up_at_drain_timeout_without_cancelling(cluster):
     [text] = cluster.logged("node.stop_overdue")
     assert "1 task: saving" in text
     task.cancel()
+
+
+@with_cluster
+async def test_result_is_the_time_that_a_stop_has_left(cluster):
+    a, _ = await cluster.start_pair(lambda drm: None, drain_timeout=7)
+    before = delay_stop(task := asyncio.create_task(asyncio.sleep(5)))
+
+    stopping = asyncio.create_task(a.stop())
+    await asyncio.sleep(3)
+    during = delay_stop(task)
+    await stopping
+
+    assert [before, during, delay_stop(task)] == [math.inf, pytest.approx(4, abs=0.1), math.inf]
 
 
 def test_task_counts_only_on_its_loop_and_is_then_forgotten():
