@@ -12,6 +12,10 @@ create table links (
     locked_until timestamptz not null default 'epoch' -- set while one resource refreshes the token
 );
 
+-- `Streams` finds each position by the resource's id. With a view, it is deleted together with its link.
+create view streams as select 'link-' || account::text as id, position, fence from links;
+create unique index on links (('link-' || account::text));
+
 create table events (
     id bigint generated always as identity primary key,
     account bigint not null references links on delete cascade,
