@@ -36,6 +36,7 @@ class Cell(logging.Handler):
     """
     Attributes:
         error: Makes the exception that the code raises, if set.
+        report: Called with the last argument of the code when it starts, if set.
         blocks: How many more calls wait for `finish_at`.
         calls: The calls of the app's code, or the requests if the site is the server.
         holds, releases: The time and node of each `on_assigned` and `on_released`.
@@ -46,6 +47,7 @@ class Cell(logging.Handler):
         super().__init__(logging.WARNING)
         self.site, self.form = site, form
         self.error, self.blocks, self.finish_at = None, 0, float("inf")
+        self.report = None
         self.calls, self.later_messages, self.holds, self.releases = [], [], [], []
         self.neighbour_runs, self.records, self.problems = [], [], []
         self.server = ThirdParty(site.kind, PASSWORD)
@@ -199,6 +201,8 @@ class Cell(logging.Handler):
             if self.site.name != "server" and log_context().get("resource") != "r1":
                 self.problems.append(f"the log context is {log_context()}")
             self.calls.append(call := Call(node, self.clock.now()))
+            if self.report is not None:
+                self.report(last)
             blocks, self.blocks = self.blocks > 0 and node == "a", self.blocks - 1
 
             def act():

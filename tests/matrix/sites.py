@@ -53,7 +53,7 @@ def hold_hook(name):
     return register
 
 
-def handler(drm, code, cell, method=None):
+def handler(drm, code, cell, method=None, is_blocking=False):
     """A function handler that calls *code* while it opens, or passes it to a *method* of its hold."""
 
     def begin(hold):
@@ -79,7 +79,7 @@ def handler(drm, code, cell, method=None):
             if cell.is_asked_to_reconnect():
                 raise Reconnect("asked to")
 
-    is_blocking = code and cell.form in ("def", "loop")
+    is_blocking = is_blocking or (code and cell.form in ("def", "loop"))
     drm.handler("custom", guarded=True)(run_blocking if is_blocking else run)
     return {}
 
@@ -102,8 +102,8 @@ def deliverer(on_error):
     return register
 
 
-def hold_method(name):
-    return lambda drm, code, cell: handler(drm, code, cell, name)
+def hold_method(name, is_blocking=False):
+    return lambda drm, code, cell: handler(drm, code, cell, name, is_blocking)
 
 
 def class_method(name):
@@ -160,6 +160,8 @@ SITES = [
     Site("on_released", "custom", RELEASE, hold_hook("on_released")),
     Site("on_send", "custom", REQUEST, hold_method("on_send")),
     Site("on_reconnect", "custom", REQUEST, hold_method("on_reconnect"), ("async", "loop")),
+    Site("before_close", "custom", RELEASE, hold_method("before_close"), ("async",)),
+    Site("before_close+thread", "custom", RELEASE, hold_method("before_close", is_blocking=True), ("async",)),
     Site("setup", "source.plugin", OPENING, source_method("setup")),
     Site("fetch_resources", "source.plugin", OPENING, source_method("fetch_resources")),
     Site("tear_down", "source.plugin", RELEASE, source_method("tear_down")),
