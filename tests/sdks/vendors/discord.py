@@ -22,6 +22,7 @@ class Discord(Fake):
         sessions: The events of each account's session, from READY on.
         logins: The opcode of each Identify (2) and Resume (6).
         heartbeats: The sequence number in each heartbeat.
+        responses: The bots' responses to interactions.
     """
 
     has_acknowledgements = False
@@ -31,12 +32,20 @@ class Discord(Fake):
         self.sessions = {}
         self.logins = []
         self.heartbeats = []
+        self.responses = []
         self.acknowledges_heartbeats = True
         self._session_ids = map(str, itertools.count())
 
     async def send(self, account):
         account.sent += 1
         await self._dispatch(account, "MESSAGE_CREATE", self._message(account.sent, f"{account.name} {account.sent}"))
+
+    async def interact(self, account, type, data):
+        """Send a slash command (type 2), a click (3) or a submitted modal (5)."""
+        interaction = {"id": "9", "application_id": "1", "type": type, "data": data, "token": "reply", "version": 1}
+        interaction |= {"user": USER | {"id": "2"}, "channel": {"id": "1", "type": 1, "recipients": [USER]}}
+        interaction |= {"attachment_size_limit": 1, "message": self._message(0, "")}
+        await self._dispatch(account, "INTERACTION_CREATE", interaction)
 
     async def interrupt(self, account):
         if account.is_revoked:
@@ -67,6 +76,11 @@ class Discord(Fake):
     async def _respond(self, request):
         if "Upgrade" in request.headers:
             return await self._gateway(request)
+        if request.path.endswith("/callback"):  # the token of an interaction is in the path
+            self.responses.append(await request.json())
+            return self._json({"interaction": {"id": "9", "type": 2}})
+        if "/webhooks/" in request.path:
+            return self._json(self._message(0, ""))
         account = self._authenticate(request.headers["Authorization"])
         if account is None:
             return self._error(401)

@@ -13,11 +13,17 @@ class Slack(Fake):
 
     def __init__(self, names, read_stored):
         super().__init__(names, read_stored)
+        self.token_error = "invalid_auth"
         self._tickets = {}
 
-    async def send(self, account):
+    async def send(self, account, retry_attempt=0):
         account.sent += 1
-        await self._push_event(account, account.sent)
+        await self._push_event(account, account.sent, retry_attempt)
+
+    async def command(self, account, name, text):
+        """Send a slash command, which is never repeated."""
+        payload = {"command": name, "text": text, "team_id": "T1", "user_id": "U1"}
+        await self.push(account, {"type": "slash_commands", "envelope_id": "command", "payload": payload})
 
     async def interrupt(self, account):
         for socket in account.connections:  # Slack gives about 10 s of notice
@@ -26,7 +32,7 @@ class Slack(Fake):
 
     def _error(self, status, delay=0):
         """Only a rate limit has its own HTTP status."""
-        error = {401: "invalid_auth", 429: "ratelimited", 500: "internal_error"}[status]
+        error = {401: self.token_error, 429: "ratelimited", 500: "internal_error"}[status]
         return web.json_response({"ok": False, "error": error}, status=429 if status == 429 else 200)
 
     async def _respond(self, request):
@@ -57,11 +63,12 @@ class Slack(Fake):
             async for frame in socket:
                 if frame.type is aiohttp.WSMsgType.TEXT and "payload" in frame.json():
                     account.responses.append(frame.json()["payload"])
-                elif frame.type is aiohttp.WSMsgType.TEXT:
+                elif frame.type is aiohttp.WSMsgType.TEXT and frame.json()["envelope_id"] != "command":
                     account.acknowledge(int(frame.json()["envelope_id"]))
         return socket
 
-    async def _push_event(self, account, number):
+    async def _push_event(self, account, number, retry_attempt=0):
         event = {"type": "message", "channel": "C1", "user": "U1", "text": f"{account.name} {number}", "ts": "1.0"}
         payload = {"type": "event_callback", "team_id": "T1", "event_id": f"Ev{number}", "event": event}
-        await self.push(account, {"type": "events_api", "envelope_id": str(number), "payload": payload})
+        envelope = {"type": "events_api", "envelope_id": str(number), "retry_attempt": retry_attempt}
+        await self.push(account, envelope | {"payload": payload})

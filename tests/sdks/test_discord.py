@@ -1,0 +1,567 @@
+"""Discord bots as the tutorials of discord.py write them, under `run`."""
+
+import asyncio
+import contextlib
+import logging
+from functools import partial
+from unittest import mock
+
+import pytest
+
+from tests.sdks.bots import move, run, start, until_open
+from tests.sdks.endings import ENDINGS, losses, warnings
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def without_warnings_about_voice(monkeypatch):
+    for name in ("warn_nacl", "warn_dave"):
+        monkeypatch.setattr(f"discord.VoiceClient.{name}", False, raising=False)
+
+
+async def serve(bots, set_up=lambda client, node: None, *, listener=None, close_timeout=2):
+    """Run a bot that passes each text to *listener*. *set_up* gets each new client."""
+    import discord
+    from discord.ext import commands
+
+    from pydrm.integrations.discord import run
+
+    def build(node):
+        intents = discord.Intents.default()
+        intents.message_content = True
+        client = commands.Bot([], intents=intents, guild_ready_timeout=0.1)
+
+        @client.listen()
+        async def on_message(message):
+            await (listener or bots._store)(message.content)
+
+        set_up(client, node)
+        return client
+
+    def create_handler(node):
+        async def handler(hold):
+            await run(hold, partial(build, node), f"{hold.resource.id}-{node}")
+
+        return handler
+
+    return await start(bots, create_handler, close_timeout=close_timeout)
+
+
+async def serve_class(bots, build):
+    from pydrm.integrations.discord import run
+
+    return await start(bots, lambda node: partial(run, build=build, token=f"ann-{node}"))
+
+
+class Listener:
+    def __init__(self, seconds=3600):
+        self.seconds = seconds
+        self.began, self.finished, self.cancelled = [], [], []
+
+    async def __call__(self, text):
+        self.began.append(text)
+        try:
+            await asyncio.sleep(self.seconds)
+        except asyncio.CancelledError:
+            self.cancelled.append(text)
+            raise
+        self.finished.append(text)
+
+
+async def start_every_kind_of_listener(bots, listener, **options):
+    """Start the listeners of an event, a slash command, a button and a modal, and three delayed deletions."""
+    import discord
+
+    class Form(discord.ui.Modal, title="form"):
+        async def on_submit(self, interaction):
+            await listener("modal")
+
+    class Buttons(discord.ui.View):
+        @discord.ui.button(label="open", custom_id="button")
+        async def open(self, interaction, button):
+            await interaction.response.send_modal(Form(custom_id="modal", timeout=180))
+            await listener("button")
+
+    def set_up(client, node):
+        @client.tree.command(description="ask")
+        async def ask(interaction: discord.Interaction):
+            await interaction.response.send_message("soon", delete_after=listener.seconds)
+            await (await interaction.followup.send("soon", wait=True)).delete(delay=listener.seconds)
+            await interaction.channel.send("soon", view=Buttons(), delete_after=listener.seconds)
+            await listener("command")
+
+    nodes = await serve(bots, set_up, listener=listener, **options)
+    await bots.vendor.send(bots.ann)
+    interactions = [
+        (2, {"id": "5", "name": "ask", "type": 1}),
+        (3, {"custom_id": "button", "component_type": 2}),
+        (5, {"custom_id": "modal", "components": []}),
+    ]
+    for count, (type, data) in enumerate(interactions, 2):
+        await bots.vendor.interact(bots.ann, type, data)
+        await bots.until(lambda count=count: len(listener.began) == count)
+    return nodes
+
+
+def tasks_of_discord():
+    """Return the module and the function of each task that discord.py has started."""
+    from pydrm.integrations._listeners import module_of, running_in
+
+    return {(module_of(frame), frame.f_code.co_name) for _, frame in running_in("discord.")}
+
+
+# --- as without pydrm ------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("shards", [None, 1])
+def test_bot_may_set_up_slowly_and_close_itself(shards):
+    import discord
+    from discord.ext import commands
+
+    class Bot(commands.AutoShardedBot if shards else commands.Bot):
+        async def setup_hook(self):
+            clients.append(self)
+            await asyncio.sleep(33 if len(clients) == 1 else 0)
+
+        async def on_message(self, message):
+            await self.store(message.content)
+            if message.content == "ann 1":
+                await self.close()
+
+    async def scenario(bots):
+        Bot.store = bots._store
+        nodes = await serve_class(bots, partial(Bot, [], intents=discord.Intents.default(), shard_count=shards))
+        await bots.vendor.send(bots.ann)
+        await bots.until(lambda: len(clients) == 2)
+        await until_open(bots, "a")
+
+        await move(bots, "b")
+
+        await bots.verify()
+        assert ([client.is_closed() for client in clients], losses(nodes["a"])) == ([True, True, False], 0)
+
+    clients = []
+    run(scenario, "discord")
+
+
+def test_overridden_methods_are_called_for_each_new_client():
+    import discord
+
+    class Bot(discord.Client):
+        async def start(self, token, *, reconnect):
+            calls.append("start")
+            await super().start(token, reconnect=reconnect)
+
+        async def setup_hook(self):
+            discord.app_commands.CommandTree(self).add_command(discord.app_commands.Group(name="a", description="a"))
+            calls.append("setup_hook")
+
+        async def close(self):
+            calls.append("close")
+            await super().close()
+
+    async def scenario(bots):
+        await serve_class(bots, partial(Bot, intents=discord.Intents.default()))
+
+        await bots.drm.reconnect("ann")
+
+        await bots.until(lambda: len(calls) >= 5 and bots.ann.consumers())
+        assert calls == ["start", "setup_hook", "close", "start", "setup_hook"]
+
+    calls = []
+    run(scenario, "discord")
+
+
+@pytest.mark.parametrize("is_configured", [False, True])
+def test_error_of_a_listener_goes_to_stderr_unless_logging_is_configured(is_configured, capsys, monkeypatch):
+    async def scenario(bots):
+        with monkeypatch.context() as patch:
+            patch.setattr(logging.root, "handlers", logging.root.handlers if is_configured else [])
+            await serve(bots)
+            await move(bots, "b")
+            bots.database_is_down = True
+            await bots.vendor.send(bots.ann)
+            await asyncio.sleep(1)
+
+    logger = logging.getLogger("discord")
+    monkeypatch.setattr(logger, "handlers", list(logger.handlers))
+    try:
+        run(scenario, "discord")
+    finally:
+        logger.setLevel(logging.NOTSET)
+
+    assert capsys.readouterr().err.count("ConnectionRefusedError: the database is down") == (not is_configured)
+
+
+# --- on one node only ------------------------------------------------------------------------------------------------
+
+
+@contextlib.contextmanager
+def tasks_wrapped_by_sentry():
+    import sentry_sdk
+    from sentry_sdk.integrations.asyncio import AsyncioIntegration, patch_asyncio
+
+    loop = asyncio.get_running_loop()
+    # Without a DSN, it sends nothing.
+    client = sentry_sdk.Client("", default_integrations=False, integrations=[AsyncioIntegration()])
+    with sentry_sdk.isolation_scope() as scope:
+        scope.set_client(client)
+        patch_asyncio()
+        try:
+            yield
+        finally:
+            loop.set_task_factory(None)
+
+
+@pytest.mark.parametrize("around", [contextlib.nullcontext, tasks_wrapped_by_sentry])
+def test_loops_run_only_on_the_holder_and_neither_delay_a_move_nor_count_as_lost(around):
+    from discord.ext import commands, tasks
+
+    def set_up(client, node):
+        async def tick(name):
+            while True:
+                ticks.add((name, node))
+                await asyncio.sleep(1)
+
+        class Cog(commands.Cog):
+            async def cog_load(self):
+                self.task = asyncio.create_task(self.work())
+
+            async def work(self):
+                await tick("cog")
+
+        async def work():
+            await client.wait_until_ready()
+            await tick("setup_hook")
+
+        @client.event
+        async def setup_hook():
+            await client.add_cog(Cog())
+            client.task = asyncio.create_task(work())
+
+        @client.event
+        async def on_ready():
+            tasks.loop(seconds=1)(tick).start("tasks.loop")
+            await tick("on_ready")
+
+    async def scenario(bots):
+        bots.cleanups.enter_context(around())
+        await serve(bots, set_up, close_timeout=15)
+        for node in "bab":
+            await asyncio.sleep(1)
+            await bots.drm.move("ann", node)
+            await asyncio.sleep(5)
+            ticks.clear()
+            await asyncio.sleep(5)
+            assert ticks == {(name, node) for name in ("cog", "setup_hook", "tasks.loop", "on_ready")}
+        assert warnings(bots) == []
+
+    ticks = set()
+    run(scenario, "discord")
+
+
+def test_tasks_of_the_application_are_not_cancelled():
+    def set_up(client, node):
+        async def save():
+            await asyncio.sleep(10)
+            return client.user.name
+
+        @client.event
+        async def setup_hook():
+            tasks.append(asyncio.create_task(asyncio.sleep(10, "pool")))
+
+        @client.event
+        async def on_message(message):
+            tasks.append(asyncio.create_task(save()))
+
+    async def scenario(bots):
+        await serve(bots, set_up)
+        await bots.verify()
+
+        await move(bots, "b")
+
+        assert await asyncio.gather(*tasks) == ["pool", "bot", "pool"]
+
+    tasks = []
+    run(scenario, "discord")
+
+
+def test_loop_may_clean_up_after_the_connection_has_closed():
+    from discord.ext import tasks
+
+    async def scenario(bots):
+        def set_up(client, node):
+            @tasks.loop(seconds=1)
+            async def work():
+                await asyncio.Future()
+
+            @work.after_loop
+            async def flush():
+                await asyncio.sleep(1)
+                consumers.append(bots.ann.consumers())
+
+            @client.event
+            async def setup_hook():
+                work.start()
+
+        consumers = []
+        await serve(bots, set_up)
+
+        await move(bots, "b")
+
+        assert (consumers, warnings(bots)) == ([[]], [])
+
+    run(scenario, "discord")
+
+
+def test_listener_that_ignores_its_cancellation_does_not_keep_the_bot_connected():
+    async def scenario(bots):
+        async def listener(text):
+            with contextlib.suppress(asyncio.CancelledError):
+                await asyncio.Future()
+            await asyncio.sleep(1)
+            consumers.append(bots.ann.consumers())
+            await asyncio.Future()
+
+        consumers = []
+        nodes = await serve(bots, listener=listener)
+        await bots.vendor.send(bots.ann)
+
+        await move(bots, "b")
+
+        assert (consumers, losses(nodes["a"])) == ([[]], 1)
+        assert "resource.left_running" not in warnings(bots)
+
+    run(scenario, "discord")
+
+
+# --- listeners at the end of a run -----------------------------------------------------------------------------------
+
+
+def test_stop_waits_for_every_kind_of_listener_and_is_quiet():
+    async def scenario(bots):
+        listener = Listener(10)
+        nodes = await start_every_kind_of_listener(bots, listener, close_timeout=15)
+
+        await nodes["a"].stop()
+
+        assert sorted(listener.finished) == ["ann 1", "button", "command", "modal"]
+        await asyncio.sleep(5)
+        assert (bots.ann.consumers(), warnings(bots)) == (["b"], [])
+
+    run(scenario, "discord")
+
+
+@pytest.mark.parametrize("end", ENDINGS)
+def test_cancelled_listeners_and_deletions_are_counted(end):
+    async def scenario(bots):
+        listener = Listener()
+        nodes = await start_every_kind_of_listener(bots, listener)
+
+        await end(bots, nodes)
+
+        await asyncio.sleep(5)
+        assert (len(listener.cancelled), losses(nodes["a"])) == (4, 4 + 3)
+        assert warnings(bots).count("message.lost") == 1
+        assert "resource.left_running" not in warnings(bots)
+
+    run(scenario, "discord")
+
+
+def test_message_that_waits_for_a_callback_is_counted_once():
+    async def scenario(bots):
+        await bots.start(on_two_nodes=True)
+        await bots.verify()
+        await bots.drm.uncordon("b")
+        bots.database_is_down = True
+        for _ in range(3):
+            await bots.vendor.send(bots.ann)
+        await asyncio.sleep(1)
+
+        await move(bots, "b")
+
+        [abandoned] = bots.cluster.logged("callback.abandoned")
+        assert ("in this run: 3" in abandoned, bots.cluster.logged("message.lost")) == (True, [])
+
+    run(scenario, "discord")
+
+
+def test_move_neither_awaits_nor_cancels_the_listeners_of_another_customer():
+    async def scenario(bots):
+        listener = Listener(14)
+        await serve(bots, listener=listener, close_timeout=20)
+        await bots.vendor.send(bots.vendor.accounts["bob"])
+        await bots.until(lambda: listener.began)
+
+        await move(bots, "b")
+
+        assert (listener.finished, listener.cancelled) == ([], [])
+        await bots.until(lambda: listener.finished)
+        assert warnings(bots) == []
+
+    run(scenario, "discord", ("ann", "bob"))
+
+
+# --- errors ----------------------------------------------------------------------------------------------------------
+
+
+def test_client_that_another_customer_uses_is_rejected():
+    import discord
+
+    from pydrm.integrations.discord import run as run_client
+
+    async def scenario(bots):
+        async def handler(hold):
+            await run_client(hold, lambda: client, "ann-a")
+
+        client = discord.Client(intents=discord.Intents.default())
+        await start(bots, lambda node: handler)
+        connections = dict(bots.ann.connections)
+
+        await bots.drm.add(bots.resource("bob"))
+
+        await bots.until(lambda: "a new Client" in bots.drm.resource("bob")["detail"])
+        assert (bots.ann.connections, client.is_closed()) == (connections, False)
+
+    run(scenario, "discord")
+
+
+def test_client_in_place_of_a_function_is_rejected():
+    import discord
+
+    from pydrm import Permanent
+    from pydrm.integrations.discord import run
+
+    client = discord.Client(intents=discord.Intents.default())
+
+    with pytest.raises(Permanent, match="a function that builds"):
+        asyncio.run(run(mock.Mock(), client, "token"))
+
+
+@pytest.mark.parametrize("error", [TimeoutError, AttributeError])
+def test_error_of_setup_hook_is_not_blamed_on_discord_and_hides_the_token(error, caplog):
+    def set_up(client, node):
+        @client.event
+        async def setup_hook():
+            if node == "b":
+                raise error(f"cannot store {client.http.token}")
+
+    async def scenario(bots):
+        await serve(bots, set_up)
+
+        await bots.drm.move("ann", "b")
+
+        await bots.until(lambda: "cannot store" in bots.row()["detail"])
+        assert "Discord" not in str(bots.row()["cause"])
+        assert "ann-b" not in f"{bots.row()} {bots.drm.history('ann')} {caplog.text}"
+
+    run(scenario, "discord")
+
+
+# --- the undocumented names of discord.py ----------------------------------------------------------------------------
+
+
+def test_tasks_have_the_expected_modules_and_functions():
+    import discord
+
+    from pydrm.integrations import _discord_tasks as names
+
+    async def scenario(bots):
+        await start_every_kind_of_listener(bots, Listener())
+        found.update(tasks_of_discord())
+
+    found = set()
+    run(scenario, "discord")
+
+    modules = {module for module, _ in found}
+    expected = {"client", "app_commands.tree", "ui.view", "ui.modal", "message", "interactions", "webhook.async_"}
+    assert modules >= {f"discord.{name}" for name in expected}
+    assert [prefix for prefix in names.LISTENER_MODULES if not any(one.startswith(prefix) for one in modules)] == []
+    assert ("discord.ui.view", "__timeout_task_impl") in found and names.VIEW_TIMER == "__timeout_task_impl"
+    # Before 2.4, a client closes without a task.
+    functions = [getattr(one, "co_name", "") for one in discord.Client.close.__code__.co_consts]
+    assert (names.CLOSER, "_close" in functions) == ("_close", discord.version_info >= (2, 4))
+
+
+def test_task_of_an_event_has_the_expected_name():
+    def set_up(client, node):
+        @client.event
+        async def on_ready():
+            names.append(asyncio.current_task().get_name())
+
+        client.add_listener(on_ready)
+
+    async def scenario(bots):
+        await serve(bots, set_up)
+        await bots.until(lambda: len(names) == 2)
+
+    names = []
+    run(scenario, "discord")
+
+    assert names == ["discord.py: on_ready"] * 2
+
+
+@pytest.mark.parametrize("name", ["PACKAGE", "LISTENER_MODULES", "VIEW_TIMER", "CLOSER", "CONNECTION_EVENTS"])
+def test_bot_runs_and_moves_if_such_a_name_changes(name, monkeypatch):
+    async def scenario(bots):
+        listener = Listener(20)
+        await start_every_kind_of_listener(bots, listener)
+
+        await move(bots, "b")
+
+        await bots.vendor.send(bots.ann)
+        await bots.until(lambda: "ann 2" in listener.finished)
+
+    is_tuple = name in ("LISTENER_MODULES", "CONNECTION_EVENTS")
+    monkeypatch.setattr(f"pydrm.integrations._discord_tasks.{name}", ("renamed",) if is_tuple else "renamed")
+    run(scenario, "discord")
+
+
+def test_client_has_http_trace_and_resumes_with_ws_sequence():
+    import aiohttp
+    import discord
+
+    trace = aiohttp.TraceConfig()
+
+    client = discord.Client(intents=discord.Intents.default(), http_trace=trace)
+
+    assert client.http.http_trace is trace
+    assert client.ws is None
+    assert {"ws", "sequence"} <= set(discord.Client.connect.__code__.co_names)
+
+
+@pytest.mark.parametrize("name", ["http", "http_trace"])
+def test_bot_runs_and_reports_a_revoked_token_without_such_an_attribute(name, monkeypatch):
+    def without_name(owner, wanted, default):
+        return default if wanted == name else getattr(owner, wanted, default)
+
+    async def scenario(bots):
+        await serve(bots)
+        await move(bots, "b")
+        await bots.verify()
+
+        await bots.vendor.revoke(bots.ann)
+
+        await bots.until(lambda: "rejected the token" in str(bots.row()["cause"]))
+
+    # discord.py itself still needs the attribute.
+    monkeypatch.setattr("pydrm.integrations.discord.getattr", without_name, raising=False)
+    run(scenario, "discord")
+
+
+def test_bot_connects_later_if_the_first_failure_is_not_recognized(monkeypatch):
+    """As if `ws.sequence` had another name."""
+    import discord
+
+    async def connect(client, *, reconnect):
+        monkeypatch.setattr(discord.Client, "connect", real)
+        raise AttributeError("renamed", name="renamed", obj=None)
+
+    async def scenario(bots):
+        await bots.start()
+        await bots.verify()
+
+    real = discord.Client.connect
+    monkeypatch.setattr(discord.Client, "connect", connect)
+    run(scenario, "discord")
