@@ -24,11 +24,16 @@ from pydrm.system.log import event, get_logger
 
 logger = get_logger("pydrm.agent.handle")
 
-LABEL = "before_close"
+BEFORE_CLOSE = "before_close"
 
 
 class BeforeClose:
-    """Starts *function* with *spawn*, whose task the run waits for (rule 3)."""
+    """
+    Starts *function* with *spawn*, whose task the run waits for (rule 3).
+
+    Attributes:
+        is_over: Whether the wait for it has ended. Until then the handler works as usual.
+    """
 
     def __init__(
         self,
@@ -37,7 +42,7 @@ class BeforeClose:
         spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
     ) -> None:
         self._hold = hold
-        self._is_cancelled = False
+        self.is_over = False
         self._task = spawn(self._call(function))
 
     @property
@@ -46,35 +51,37 @@ class BeforeClose:
 
     async def wait(self, timeout_s: float, show: Callable[[str], None]) -> None:
         """Wait for the function, and cancel it after *timeout_s* seconds. Pass a detail to *show* if it is slow."""
-        if self._is_cancelled:
+        if self.is_over:
             return
         deadline = self._hold._clock.now() + timeout_s
         await asyncio.wait([self._task], timeout=min(timeout_s, HOOK_SHOWN_S))
-        if self.is_running and not self._is_cancelled and timeout_s > HOOK_SHOWN_S:
-            show(f"waiting for {LABEL} to finish")
+        if self.is_running and not self.is_over and timeout_s > HOOK_SHOWN_S:
+            show(f"waiting for {BEFORE_CLOSE} to finish")
             await asyncio.wait([self._task], timeout=deadline - self._hold._clock.now())
         if self.cancel():
             text = "work is still running after %.3g s, so %s is cancelled; see close_timeout and drain_timeout"
-            logger.warning(text, timeout_s, LABEL, extra=event("callback.overdue", log_fields(self._hold)))
+            logger.warning(text, timeout_s, BEFORE_CLOSE, extra=event("callback.overdue", log_fields(self._hold)))
 
     def cancel(self) -> bool:
-        """Cancel the function, unless it has ended or been cancelled. Return whether this call has cancelled it."""
-        was_cancelled, self._is_cancelled = self._is_cancelled, True
-        return not was_cancelled and self._task.cancel()
+        """End the wait, and return whether this call has cancelled the function. Idempotent."""
+        was_over, self.is_over = self.is_over, True
+        return not was_over and self._task.cancel()
 
     async def _call(self, function: Callable[[], Awaitable[object]]) -> None:
         hold = self._hold
         try:
-            await run_app(hold, LABEL, await_result, function, at_release=AtRelease.CANCEL)
+            await run_app(hold, BEFORE_CLOSE, await_result, function, at_release=AtRelease.CANCEL)
         except (Fenced, Releasing):
             pass
         except HandlerError as error:
             # `run_app` only logs bugs. A network error may have cut work short, too.
-            logger.warning("closing without %s: %s", LABEL, error, extra=event("callback.failed", log_fields(hold)))
+            logger.warning(
+                "closing without %s: %s", BEFORE_CLOSE, error, extra=event("callback.failed", log_fields(hold))
+            )
         except (asyncio.CancelledError, GeneratorExit, KeyboardInterrupt, SystemExit):
             raise
         except BaseException as error:  # noqa: BLE001 (the top of a task; asyncio would log it with its secrets)
-            log_bug(hold, LABEL, error)
+            log_bug(hold, BEFORE_CLOSE, error)
 
 
 async def await_result(function: Callable[[], Awaitable[object]]) -> None:
