@@ -55,6 +55,7 @@ NODES = {
     "replace_disk": "wipe.*replace voter",
     "reset": "reset . - .",
     "restart": r"kill (.).*start \1",
+    "restart_handler": "reconnect r1.*closes r1",
     "revote": "remove voter.*add voter",
     "roll": "stop a.*start a.*stop b.*stop c",
     "slow": "slow . -> .",

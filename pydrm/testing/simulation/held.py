@@ -10,6 +10,8 @@ The resource's `mood` field makes the handler misbehave:
     raises      fails occasionally
     stubborn    exits slightly too late when it is cancelled
     refuses     ignores cancellation until all faults are cleared
+
+Its `before_close` field makes the handler register a function that "finishes", "hangs", "raises" or "refuses".
 """
 
 from __future__ import annotations
@@ -17,14 +19,14 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 from math import floor
 from typing import cast
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.system.clock import Clock, Random
-from pydrm.testing.simulation.third_party import Host, SimThirdParty, set_probe
+from pydrm.testing.simulation.third_party import Connection, Host, SimThirdParty, set_probe
 
 __all__ = ["INSTANT_S", "held_by"]
 
@@ -54,6 +56,8 @@ def held_by(host: Host, third_party: SimThirdParty, random: Random, clock: Clock
             if mood() == "raises" and random.random() < 0.3:
                 raise RuntimeError("simulated handler failure")
             hold.ready()
+            if behaviour := hold.resource.get("before_close"):
+                hold.before_close(partial(_finish_work, hold, connection, random, behaviour))
             third_party.went_on(connection, position)
             await hold.checkpoint([position, instant])
             while connection.open:
@@ -85,3 +89,18 @@ def held_by(host: Host, third_party: SimThirdParty, random: Random, clock: Clock
                 hold.note_checkpoint([position, instant])
 
     return held
+
+
+async def _finish_work(hold: Hold, connection: Connection, random: Random, behaviour: object) -> None:
+    """Act for the resource until the work is done. Like an SDK's listener, this doesn't check `hold.valid`."""
+    third_party, is_guarded = connection.third_party, hold._fence.is_guarded(hold.token)
+    steps = int(10 * random.random())
+    while steps > 0 or (third_party.moody and behaviour in ("hangs", "refuses")):
+        steps -= 1
+        with suppress(asyncio.CancelledError) if behaviour == "refuses" else nullcontext():
+            await asyncio.sleep(0.1)
+        # An unguarded handler has other ways to reach the third party. After a pause, nothing can stop it in time.
+        if (connection.open or not is_guarded) and third_party._is_accountable(connection.host):
+            connection.act()
+    if behaviour == "raises":
+        raise RuntimeError("simulated failure of before_close")

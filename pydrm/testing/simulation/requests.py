@@ -68,6 +68,9 @@ class Requests(Stage):
 
     # --- internals ---------------------------------------------------------------------------------------------------
 
+    def _reconnect(self, id: str, *, via: str) -> None:
+        self._send(via, f"reconnect {id}", lambda manager: manager.reconnect(id, timeout=5))
+
     def _send(self, via: str, what: str, request: Callable[[ResourceManager], Any]) -> None:
         """Make a request through node *via* and trace its outcome. The judge does not check it."""
         node = self.nodes[via]
