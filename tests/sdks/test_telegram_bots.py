@@ -1,62 +1,17 @@
 """Telegram bots as their SDKs' tutorials write them, under `run`."""
 
 import asyncio
-import os
-import subprocess
+import importlib
+import logging
+import re
 import sys
 from functools import partial
 
 import pytest
 
-from tests.docs.pages import ROOT, blocks
+from tests.docs.pages import blocks
 from tests.sdks.bots import fail_briefly, move, run, start
-
-
-def telegram_bot(bots, listener, events, node, *, concurrently=True, block=True):
-    """Return a handler whose bot passes each text to *listener*, and whose hooks append to *events*."""
-
-    def hook(name):
-        async def append(*arguments):
-            events.append(f"{name} {node}")
-
-        return append
-
-    if bots.client == "aiogram":
-        from aiogram import Bot, Dispatcher
-        from aiogram.client.session.aiohttp import AiohttpSession
-        from aiogram.client.telegram import TelegramAPIServer
-
-        from pydrm.integrations.aiogram import run
-
-        dispatcher = Dispatcher()
-        dispatcher.startup.register(hook("start"))
-        dispatcher.shutdown.register(hook("stop"))
-        session = AiohttpSession(api=TelegramAPIServer.from_base(bots.vendor.url))
-        clients = {id: Bot(f"{number}:{id}-{node}", session) for number, id in enumerate(bots.vendor.accounts, 1)}
-
-        @dispatcher.message()
-        async def on_message(message):
-            await listener(message.text)
-
-        async def handler(hold):
-            await run(hold, dispatcher, clients[hold.resource.id], handle_as_tasks=concurrently)
-
-        return handler
-
-    from telegram.ext import Application, MessageHandler, filters
-
-    from pydrm.integrations.telegram import run
-
-    def build():
-        builder = Application.builder().token(f"1:ann-{node}").base_url(f"{bots.vendor.url}/bot")
-        app = builder.post_init(hook("start")).post_shutdown(hook("stop")).concurrent_updates(concurrently).build()
-        app.add_handler(MessageHandler(filters.TEXT, lambda update, context: listener(update.message.text), block))
-        return app
-
-    return partial(run, build=build)
-
-
-both_telegrams = pytest.mark.parametrize("client", ["aiogram", "telegram"])
+from tests.sdks.telegram_bots import both_telegrams, telegram_bot
 
 
 @both_telegrams
@@ -125,21 +80,20 @@ def test_moves_under_traffic_repeat_no_telegram_update(client):
 
 
 @both_telegrams
-@pytest.mark.parametrize("seconds", [0.05, 30, 3600])
-def test_slow_telegram_listeners_delay_no_other_update(client, seconds):
+def test_slow_telegram_listeners_delay_no_other_update(client):
     async def scenario(bots):
         async def listener(text):
             await bots._store(text)
-            await asyncio.sleep(seconds)
+            await asyncio.sleep(3600)
 
         await start(bots, partial(telegram_bot, bots, listener, []))
         for _ in range(3):
-            for _ in range(80):
+            for _ in range(30):
                 await bots.vendor.send(bots.ann)
             await asyncio.sleep(1)
             assert len(bots.stored) == len(bots.ann.stored()) == bots.ann.sent
 
-        assert bots.ann.unacknowledged() == ([] if seconds < 1 else list(range(191, 241)))
+        assert bots.ann.acknowledged == set()
         assert bots.vendor.throttled <= 1
 
     run(scenario, client)
@@ -270,6 +224,7 @@ def test_telegram_listener_that_is_cancelled_by_its_own_code_is_skipped(client):
         await bots.verify()
 
         assert bots.stored == ["ann 1", "ann 2"]
+        assert bots.drm.status()["messages"]["discarded_messages"] == 2
 
     run(scenario, client)
 
@@ -375,16 +330,109 @@ def test_database_outage_stays_visible_while_it_blocks_further_updates(client):
     run(scenario, client)
 
 
-@pytest.mark.parametrize(
-    ("module", "package"),
-    [
-        ("aiogram", "aiogram"),
-        ("telegram", "python-telegram-bot"),
-    ],
+def test_leftover_webhook_is_deleted_as_in_run_polling():
+    async def scenario(bots):
+        bots.vendor.has_webhook = True
+        await bots.vendor.send(bots.ann)
+
+        await start(bots, partial(telegram_bot, bots, bots._store, []))
+
+        await bots.verify()
+        assert bots.stored == ["ann 1", "ann 2"]
+
+    run(scenario, "telegram")
+
+
+def test_leftover_webhook_is_reported_because_start_polling_does_not_delete_it():
+    async def scenario(bots):
+        bots.vendor.has_webhook = True
+
+        await bots.start()
+
+        await bots.until(lambda: bots.row()["cause"] == "the bot has a webhook or another poller")
+        bots.vendor.has_webhook = False
+        await bots.verify()
+
+    run(scenario, "aiogram")
+
+
+@both_telegrams
+def test_token_is_in_no_log_record_or_status(client, caplog):
+    async def scenario(bots):
+        async def listener(text):
+            await bots._store(text)
+            if client == "aiogram":  # as in aiohttp's error for a failed download
+                raise ConnectionError(f"{bots.vendor.url}/file/bot{token}/photo")
+
+        token = "1:ann-a"
+        await start(bots, partial(telegram_bot, bots, listener, []))
+        await bots.verify()
+        await fail_briefly(bots, None)
+        await bots.vendor.revoke(bots.ann)
+        await bots.until(lambda: bots.row()["state"] == "failed")
+        await bots.drm.reconnect("ann")  # the login fails with another error
+        await asyncio.sleep(10)
+
+        assert bots.row()["cause"] == "Telegram rejected the token"
+        assert not re.search("ann-[ab]", f"{dict(bots.row())} {bots.drm.status()}")
+
+    caplog.set_level(logging.DEBUG)
+    run(scenario, client)
+
+    assert "/bot{redacted}/" in caplog.text
+    assert not re.search("ann-[ab]", caplog.text)
+
+
+def test_task_from_post_init_stops_at_a_move():
+    async def scenario(bots):
+        async def tick(node):
+            while True:
+                ticks.append(node)
+                await asyncio.sleep(1)
+
+        def build(node):
+            async def post_init(app):
+                with pytest.warns(UserWarning, match="won't be automatically awaited"):
+                    app.create_task(tick(node))
+
+            app = telegram_bot(bots, bots._store, [], node).keywords["build"]()
+            app.post_init = post_init
+            return app
+
+        ticks = []
+        await start(bots, lambda node: partial(import_run("telegram"), build=partial(build, node)))
+
+        await move(bots, "b")
+
+        ticks.clear()
+        await asyncio.sleep(5)
+        assert set(ticks) == {"b"}
+
+    run(scenario, "telegram")
+
+
+def import_run(module):
+    return importlib.import_module(f"pydrm.integrations.{module}").run
+
+
+each_package = pytest.mark.parametrize(
+    ("module", "package", "oldest"), [("aiogram", "aiogram", "3.21"), ("telegram", "python-telegram-bot", "21.0")]
 )
-def test_missing_sdk_is_named(module, package):
-    program = f"import sys; sys.modules[{module!r}] = None; import pydrm.integrations.{module}"
 
-    done = subprocess.run([sys.executable, "-c", program], cwd=ROOT, env=os.environ, capture_output=True, text=True)
 
-    assert done.stderr.splitlines()[-1].endswith(f"pip install {package}")
+@each_package
+def test_missing_sdk_is_named(module, package, oldest, monkeypatch):
+    monkeypatch.delitem(sys.modules, f"pydrm.integrations.{module}", raising=False)
+    monkeypatch.setitem(sys.modules, module, None)
+
+    with pytest.raises(ModuleNotFoundError, match=f'pip install "{package}>={oldest}"'):
+        import_run(module)
+
+
+@each_package
+def test_outdated_sdk_is_named(module, package, oldest, monkeypatch):
+    monkeypatch.delitem(sys.modules, f"pydrm.integrations.{module}", raising=False)
+    monkeypatch.setattr("importlib.metadata.version", lambda name: "3.9.0")
+
+    with pytest.raises(ImportError, match=f'not 3.9.0: pip install "{package}>={oldest}"'):
+        import_run(module)

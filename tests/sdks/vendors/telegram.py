@@ -16,6 +16,7 @@ class Telegram(Fake):
 
     Attributes:
         id_shift: An update's id minus its number. Change it while no update waits, as Telegram does after a week.
+        has_webhook: Whether polls are rejected until `deleteWebhook` is called.
         latency_s: How long the response to a poll takes to arrive.
         throttled: How many polls got only one update, because they repeated an offset within 0.5 s.
     """
@@ -23,6 +24,7 @@ class Telegram(Fake):
     def __init__(self, names, read_stored):
         super().__init__(names, read_stored)
         self.id_shift = 0
+        self.has_webhook = False
         self.latency_s = 0
         self.throttled = 0
         self._last_polls = {}
@@ -56,6 +58,7 @@ class Telegram(Fake):
             me = {"id": 1, "is_bot": True, "first_name": "bot", "username": "bot"}
             return web.json_response({"ok": True, "result": me})
         if method == "deleteWebhook":
+            self.has_webhook = False
             return web.json_response({"ok": True, "result": True})
         message = {"message_id": 1, "date": 1, "chat": {"id": 1, "type": "private"}}
         message["from"] = {"id": 7, "is_bot": False, "first_name": "user"}
@@ -63,6 +66,8 @@ class Telegram(Fake):
             account.replies.append((await request.post())["text"])
             return web.json_response({"ok": True, "result": message})
         assert method == "getUpdates"
+        if self.has_webhook:
+            return self._error(409)
         form = {**request.query, **await request.post()}
         offset = int(form.get("offset", 0))
         limit, timeout = self._throttle(account, offset, float(form.get("timeout", 0)))

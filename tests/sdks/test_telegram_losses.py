@@ -1,0 +1,142 @@
+"""Telegram bots whose listeners don't finish. An update waits at Telegram, or its loss is reported."""
+
+import asyncio
+from functools import partial
+
+import pytest
+
+from tests.sdks.bots import move, run, start
+from tests.sdks.telegram_bots import both_telegrams, telegram_bot
+
+each_bot = pytest.mark.parametrize(
+    ("client", "options"),
+    [("aiogram", {}), ("telegram", {}), ("telegram", {"block": False, "concurrently": False})],
+    ids=["aiogram", "telegram", "non_blocking"],
+)
+
+
+async def start_hanging(bots, hangs, count, **options):
+    """Send *count* updates, 10 a second. On node a, the listeners for which *hangs* is true wait for `bots.healed`."""
+
+    async def listener(node, text):
+        if node == "a" and hangs(int(text.split()[1])):
+            await bots.healed.wait()
+        await bots._store(text)
+
+    bots.healed = asyncio.Event()
+    nodes = await start(bots, lambda node: telegram_bot(bots, partial(listener, node), [], node, **options))
+    for _ in range(count):
+        await bots.vendor.send(bots.ann)
+        await asyncio.sleep(0.1)
+    await asyncio.sleep(12)
+    return nodes
+
+
+def losses(nodes):
+    return sum(drm.status()["messages"]["discarded_messages"] for drm in nodes.values())
+
+
+@each_bot
+@pytest.mark.parametrize("every", [1, 8], ids=["outage", "partial_outage"])
+def test_updates_wait_at_telegram_through_an_outage_and_a_move(client, options, every):
+    async def scenario(bots):
+        nodes = await start_hanging(bots, lambda number: number % every == 0, 130, **options)
+        assert (bots.row()["holder"], bots.row()["state"]) == ("a", "open")
+        assert "new updates wait at Telegram" in bots.row()["detail"]
+        assert len(bots.cluster.logged("telegram.blocked")) == 1
+
+        await move(bots, "b")
+
+        await bots.verify()
+        assert (len(bots.stored), losses(nodes)) == (131, 0)
+
+    run(scenario, client)
+
+
+@both_telegrams
+def test_blocked_bot_polls_rarely_and_continues_when_its_listeners_finish(client):
+    async def scenario(bots):
+        await start_hanging(bots, lambda number: True, 110)
+        bots.vendor.requests.clear()
+        await asyncio.sleep(60)
+        assert len(bots.vendor.requests) in (5, 6)
+
+        bots.healed.set()
+
+        await bots.verify()
+        assert len(bots.stored) == 111
+        assert not bots.row()["detail"]
+        assert len(bots.cluster.logged("telegram.unblocked")) == 1
+
+    run(scenario, client)
+
+
+@each_bot
+@pytest.mark.parametrize("finishes", [True, False], ids=["finishes", "is_cancelled"])
+def test_hung_listener_does_not_stop_the_bot_and_its_loss_is_reported_once(client, options, finishes):
+    async def scenario(bots):
+        nodes = await start_hanging(bots, lambda number: number == 2, 120, **options)
+        assert (len(bots.stored), bots.ann.unacknowledged()) == (119, [])
+        assert bots.vendor.faults.pop() == "ann: [2] acknowledged but not stored"
+        if finishes:
+            bots.healed.set()
+
+        await move(bots, "b")
+        await move(bots, "a")
+
+        logged = bots.cluster.logged("message.lost")
+        assert (len(bots.stored), losses(nodes), len(logged)) == ((120, 0, 0) if finishes else (119, 1, 1))
+        assert all("(update_id 2)" in message for message in logged)
+
+    run(scenario, client)
+
+
+@both_telegrams
+def test_listener_that_fails_when_it_is_cancelled_is_repeated(client):
+    async def scenario(bots):
+        async def listener(text):
+            if bots.row()["holder"] == "a":
+                try:
+                    await asyncio.Future()
+                finally:
+                    raise ConnectionError("the rollback failed")
+            await bots._store(text)
+
+        await start(bots, partial(telegram_bot, bots, listener, []))
+        await bots.vendor.send(bots.ann)
+        await asyncio.sleep(1)
+
+        await move(bots, "b")
+
+        await bots.verify()
+        assert bots.stored == ["ann 1", "ann 2"]
+
+    run(scenario, client)
+
+
+def test_cancelled_jobs_and_tasks_are_counted_and_scheduled_jobs_are_logged():
+    from pydrm.integrations.telegram import run as run_application
+
+    async def scenario(bots):
+        async def hang(context=None):
+            await asyncio.Future()
+
+        def build(node):
+            apps.append(app := telegram_bot(bots, bots._store, [], node).keywords["build"]())
+            app.job_queue.run_once(hang, 3600)  # the next holder schedules this one again
+            return app
+
+        apps = []
+        nodes = await start(bots, lambda node: partial(run_application, build=partial(build, node)))
+        apps[0].create_task(hang())
+        apps[0].job_queue.run_once(hang, 0, job_kwargs={"misfire_grace_time": None})
+        apps[0].job_queue.run_once(hang, 3600)
+        await asyncio.sleep(1)
+
+        await move(bots, "b")
+
+        assert losses(nodes) == 2
+        [message] = bots.cluster.logged("telegram.jobs_dropped")
+        assert "while the bot ran: 1 " in message
+
+    run(scenario, "telegram")
