@@ -29,6 +29,7 @@ __all__ = [
     "mosquitto",
     "needed",
     "nginx",
+    "pgbouncer",
     "postgres",
     "program",
     "redis_cluster_node",
@@ -255,6 +256,32 @@ def postgres(directory: Path, *, standby_of: Server | None = None) -> Iterator[S
             run_until_it_succeeds(
                 [program("pg_isready", "postgresql", *places), "-q", "-h", "127.0.0.1", "-p", str(port)]
             )
+            yield server
+
+
+@contextlib.contextmanager
+def pgbouncer(directory: Path, database: Server) -> Iterator[Server]:
+    """In transaction mode, in front of *database*. The users `postgres` and `app` need no password."""
+    binary = program("pgbouncer", "pgbouncer")
+    # As PostgreSQL, it refuses to run as root.
+    with Ports() as ports, tempfile.TemporaryDirectory(prefix="pydrm-pgbouncer-") as name:
+        port, files = ports.reserve(), Path(name)
+        files.chmod(0o755)
+        (files / "users.txt").write_text('"postgres" ""\n"app" ""\n')
+        (files / "pgbouncer.ini").write_text(
+            f"""
+[databases]
+* = host=127.0.0.1 port={database.port}
+[pgbouncer]
+listen_addr = 127.0.0.1
+listen_port = {port}
+unix_socket_dir =
+auth_type = trust
+auth_file = {files}/users.txt
+pool_mode = transaction
+"""
+        )
+        with running([binary, str(files / "pgbouncer.ini")], port, directory, user="postgres") as server:
             yield server
 
 

@@ -1,0 +1,182 @@
+"""
+`Database`: a pool of PostgreSQL connections for callbacks and hooks.
+
+pydrm makes three things ordinary that are rare in other apps. A lost lease cancels all of a node's queries at once.
+A query that hangs stalls its feed. And the locks of a frozen process block the next holder.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import math
+import re
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from typing import Any, Self
+
+import psycopg
+from psycopg import AsyncConnection
+from psycopg.conninfo import conninfo_to_dict
+from psycopg.pq import TransactionStatus
+from psycopg_pool import AsyncConnectionPool
+
+from pydrm import ConfigurationError
+
+# Each way to wait for a vanished host has its own setting: for a connection, an acknowledgement and a result.
+_CONNECTION = {"connect_timeout": 10, "tcp_user_timeout": 15_000, "keepalives_idle": 5, "keepalives_interval": 1}
+_POOL = {
+    "max_size": 20,  # with the default, four blocked writes would stall every resource
+    "max_lifetime": 20,  # or it stays on a former primary for an hour
+    "timeout": 5,
+    "reconnect_timeout": 5,  # or its backoff outlasts an outage
+}
+
+
+class Database:
+    """
+    A pool of connections. It opens at its first use; `async with` also closes it at the end.
+
+    Each event loop gets its own pool. It works behind PgBouncer in transaction mode; don't set `target_session_attrs`
+    there. Connections are replaced after 20 s, so a changed password stops writes within seconds, and session state
+    such as a `SET` doesn't last.
+
+    Keep *max_size* above the number of one customer's feeds on a node, or their blocked writes stall everyone. Five
+    pools of the default size can exhaust PostgreSQL's default of 100 connections.
+
+    Args:
+        conninfo: A URL or a libpq connection string. Its options take precedence over the default timeouts. A driver
+            in the scheme, as in SQLAlchemy's `postgresql+asyncpg://`, is ignored.
+        options: Arguments of `psycopg_pool.AsyncConnectionPool`, such as *max_size* (20) or *configure*, other than
+            *kwargs* and *open*.
+
+    Raises:
+        ConfigurationError: *conninfo* cannot be parsed.
+    """
+
+    def __init__(self, conninfo: str, **options: Any) -> None:
+        # PgBouncer may run each statement on another connection, so none is prepared.
+        kwargs = {**_CONNECTION, **_parse(conninfo), "autocommit": True, "prepare_threshold": None}
+        min_size = min(options.get("max_size") or 4, 4)
+        options = {**_POOL, "connection_class": _Connection, "min_size": min_size, **options}
+        self._new_pool = partial(AsyncConnectionPool, kwargs=kwargs, open=False, **options)
+        self._new_pool()  # rejects invalid options
+        # On another loop, a pool seems to work until its connections expire, because its tasks can't replace them.
+        self._pools: dict[asyncio.AbstractEventLoop, AsyncConnectionPool[Any]] = {}
+
+    async def __aenter__(self) -> Self:
+        await self._open()
+        return self
+
+    async def __aexit__(self, *exc_info: object) -> None:
+        if (pool := self._pools.pop(asyncio.get_running_loop(), None)) is not None:
+            await pool.close()
+
+    async def sql(
+        self, statement: str, values: Sequence[Any] | Mapping[str, Any] | None = None, *, timeout: float | None = 30
+    ) -> list[Any]:
+        """
+        Run *statement* as its own transaction, and return its rows. The list is empty if it has no result.
+
+        It isn't retried. After an error or a cancellation, it may have been committed anyway.
+
+        Raises:
+            psycopg.Error: The statement failed, or no connection was available.
+            TimeoutError: It took more than *timeout* seconds. A silent server delays this by up to 10 s.
+        """
+        async with asyncio.timeout(timeout), self._connection() as connection:
+            cursor = await connection.execute(statement, values)
+            return await cursor.fetchall() if cursor.rownumber is not None else []
+
+    @asynccontextmanager
+    async def transaction(self, *, timeout: float | None = 30) -> AsyncIterator[AsyncConnection[Any]]:
+        """
+        Run the block on one connection, and commit unless it raises. It raises the same errors as `sql`.
+
+        *timeout* limits the whole block. If this process freezes between statements, the server also releases its locks
+        after that many seconds. That doesn't cover a freeze during a COPY or an `executemany`.
+        """
+        idle_ms = math.ceil((timeout or 0) * 1000)
+        # psycopg rejects `commit` and `rollback` in its own block. After those, each statement would commit by itself.
+        async with asyncio.timeout(timeout), self._connection() as connection, connection.transaction():
+            try:
+                await connection.execute(f"set local idle_in_transaction_session_timeout = {idle_ms}")
+                yield connection
+            except asyncio.CancelledError:
+                if not connection.closed:
+                    await connection.close()  # unlike a rollback, this doesn't wait for the server
+                raise
+            if connection.pgconn.transaction_status != TransactionStatus.INTRANS:
+                # psycopg would return as if it had committed.
+                raise psycopg.errors.InFailedSqlTransaction("the transaction has failed, and its block hid the error")
+
+    @asynccontextmanager
+    async def _connection(self) -> AsyncIterator[AsyncConnection[Any]]:
+        pool, cancellations = await self._open(), _cancellations()
+        connection = await pool.getconn()
+        try:
+            # On Python 3.11, `getconn` swallows a cancellation that arrives with its connection (psycopg issue 1345).
+            if _cancellations() > cancellations:
+                raise asyncio.CancelledError
+            yield connection
+        finally:
+            # `putconn` may wait for a lock. Cancelled there, it loses the connection, and the pool never replaces it.
+            await asyncio.shield(_give_back(pool, connection))
+
+    async def _open(self) -> AsyncConnectionPool[Any]:
+        loop = asyncio.get_running_loop()
+        if (pool := self._pools.get(loop)) is None:
+            for ended in [one for one in list(self._pools) if one.is_closed()]:
+                self._pools.pop(ended, None)
+            pool = self._pools[loop] = self._new_pool()
+        if pool.closed:
+            # With the caller's context, the pool's tasks would count as those of the resource that came first.
+            await asyncio.create_task(pool.open(), context=contextvars.Context())
+        return pool
+
+
+class _Connection(AsyncConnection[Any]):
+    async def cancel_safe(self, *, timeout: float = 30.0) -> None:
+        """
+        Finish the request even if the task is cancelled again, as in an overdue close.
+
+        PgBouncer 1.18 exits if a client disconnects during its cancel request (its issue 801).
+        """
+        request = asyncio.create_task(super().cancel_safe(timeout=timeout), context=contextvars.Context())
+        request.add_done_callback(lambda task: task.cancelled() or task.exception())  # nobody may be waiting
+        await asyncio.shield(request)
+
+
+def _parse(conninfo: str) -> dict[str, Any]:
+    """Return the options in *conninfo*. The error has no cause, because those of psycopg quote the password."""
+    with suppress(psycopg.ProgrammingError, TypeError, UnicodeError):
+        options = conninfo_to_dict(re.sub(r"^postgresql\+\w+://", "postgresql://", conninfo))
+        if not _has_split_password(options):
+            return options
+    why = 'expected a URL such as "postgresql://user:password@host/name", with a percent-encoded password'
+    raise ConfigurationError(why, field="conninfo")
+
+
+def _has_split_password(options: Mapping[str, Any]) -> bool:
+    """An unescaped "@" or "/" moves a part of a URL's password into options that connection errors quote."""
+    hosts = [host for host in options.get("host", "").split(",") if not host.startswith("/")]
+    return (
+        any("@" in host[1:] for host in hosts)
+        or not re.fullmatch(r"[\d, ]*", options.get("port", ""))
+        or re.search(r"@.*/", options.get("dbname", "")) is not None
+    )
+
+
+def _cancellations() -> int:
+    task = asyncio.current_task()
+    return task.cancelling() if task is not None else 0
+
+
+async def _give_back(pool: AsyncConnectionPool[Any], connection: AsyncConnection[Any]) -> None:
+    if connection.broken:
+        # The others are probably broken too, and each would fail another call. Testing them could hang.
+        await pool.drain()
+    elif connection.pgconn.transaction_status != TransactionStatus.IDLE:
+        await connection.close()  # unlike a rollback, this doesn't wait for the server
+    await pool.putconn(connection)
