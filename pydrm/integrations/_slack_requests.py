@@ -36,7 +36,8 @@ class Request:
     def __init__(self, envelope: dict[str, Any], owner: Requests) -> None:
         self.envelope = envelope
         self.owner = owner
-        self.will_be_repeated = envelope.get("type") == "events_api" and envelope.get("retry_attempt", 0) < _RETRIES
+        attempt = envelope.get("retry_attempt") or 0
+        self.will_be_repeated = envelope.get("type") == "events_api" and attempt < _RETRIES
 
     def acknowledged(self) -> None:
         self.will_be_repeated = False

@@ -5,6 +5,7 @@ import logging
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from unittest import mock
 
 import pytest
 
@@ -239,6 +240,45 @@ def test_unacknowledged_request_is_only_counted_if_slack_does_not_repeat_it(requ
         await bots.verify()
 
     run(scenario, "slack")
+
+
+def test_response_that_cannot_be_sent_is_counted():
+    def create_app(bots, listener, node):
+        app = async_app(bots, listener, node, process_before_response=True)
+
+        @app.command("/late")
+        async def late(ack):
+            await listener("late 1")
+            await ack("done")
+
+        return app
+
+    async def scenario(bots):
+        listener = Listener(bots, 2)
+        nodes = await serve(bots, create_app, listener.in_task)
+        await bots.vendor.command(bots.ann, "/late", "")
+        await bots.until(lambda: bots.stored)
+
+        await bots.vendor.fail(502, path="apps.connections.open")
+        bots.vendor.drop_websockets()
+
+        await asyncio.sleep(5)
+        assert (listener.finished, bots.ann.responses, losses(nodes["a"])) == (["late 1"], [], 1)
+
+    run(scenario, "slack")
+
+
+def test_no_request_is_handled_after_the_lease_has_expired():
+    from pydrm.integrations._slack_requests import Requests
+
+    hold, respond = mock.Mock(valid=False), mock.Mock()
+    requests = Requests(hold, respond)
+
+    requests.received({"type": "events_api", "retry_attempt": None})
+    assert hold.note_loss.call_count == 0
+    requests.received({"type": "slash_commands"})
+
+    assert (respond.call_count, hold.note_loss.call_count) == (0, 1)
 
 
 def test_move_waits_for_the_threads_of_an_app():
