@@ -8,6 +8,7 @@ has ended fails the whole run under that test's name, and never the test that ha
 from __future__ import annotations
 
 import contextlib
+import gc
 import os
 import subprocess
 import tempfile
@@ -44,6 +45,7 @@ class InternalErrors:
             patch.setattr(subprocess.Popen, "__init__", _with_watcher(subprocess.Popen.__init__, file.name))
             self._from_subprocesses = Path(file.name)
             result = yield
+            gc.unfreeze()  # tests/conftest.py freezes objects, which may have become garbage since
             collect_garbage()
             self._late += _take(self._from_subprocesses)
         return result

@@ -41,12 +41,20 @@ ALPHABET = "a0 \"\\/:.,;=?#{}<>-%@'\n\tZ\u00e9"
 CATEGORIES = {"DIGIT": r"\d", "SPACE": r"\s", "WORD": r"\w", "NOT_DIGIT": r"\D", "NOT_SPACE": r"\S", "NOT_WORD": r"\W"}
 ATTACKS_MAX = 150
 
-TREES = {path: ast.parse(path.read_text("utf-8")) for path in sorted(PACKAGE.rglob("*.py"))}
+
+def files_with(text: str) -> list[Path]:
+    """Return the files that match the expression *text*. Parsing all of them would take seconds."""
+    return [path for path in sorted(PACKAGE.rglob("*.py")) if re.search(text, path.read_text("utf-8"))]
+
+
+def tree_of(path: Path) -> ast.Module:
+    return ast.parse(path.read_text("utf-8"))
 
 
 def expressions() -> Iterator[Any]:
     """Yield the file, the call of `re`, and the variable that it is assigned to, for each expression."""
-    for path, tree in TREES.items():
+    for path in files_with(r"import re\b|from re import"):
+        tree = tree_of(path)
         assigned = {node.value: ast.unparse(node.targets[0]) for node in tree.body if isinstance(node, ast.Assign)}
         for node in ast.walk(tree):
             assert not (isinstance(node, ast.ImportFrom) and node.module == "re"), f"{path}: use `import re`"
@@ -60,8 +68,8 @@ def methods_of(path: Path, call: Any, name: str | None) -> set[str]:
     used = {call.func.attr}
     if name is not None and call.func.attr == "compile":
         used = set()
-        for tree in [TREES[path]] if name.startswith("_") else TREES.values():
-            nodes = [*ast.walk(tree)]
+        for user in [path] if name.startswith("_") else files_with(re.escape(name)):
+            nodes = [*ast.walk(tree_of(user))]
             methods = {node.value: node.attr for node in nodes if isinstance(node, ast.Attribute)}
             loads = [node for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Load)]
             used |= {methods.get(node, "search") for node in loads if node.id == name}
