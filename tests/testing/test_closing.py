@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
@@ -10,6 +11,7 @@ from pydrm import ConfigurationError, Resource
 from pydrm.testing.conformance import check_kind
 from pydrm.testing.fixtures import pydrm_hold
 from pydrm.text.wording import UNKNOWN_CAUSE
+from tests.docs.pages import blocks
 from tests.virtual_time import VirtualTime
 
 __all__ = ["pydrm_hold"]
@@ -120,3 +122,18 @@ def test_conforming_handler_has_its_usual_time_after_the_function(caplog):
 def test_function_gives_a_slow_handler_no_extra_time():
     with pytest.raises(AssertionError, match="was force-closed"):
         check(work_s=0, close_s=6)
+
+
+@pytest.mark.parametrize("jobs_left", [0, 2])
+def test_printed_function_counts_the_jobs_that_are_left(pydrm_hold, jobs_left):
+    [code] = [block.code for block in blocks("python") if "def finish_jobs_first" in block.code]
+    exec(code, page := {"asyncio": asyncio})
+    hold, jobs = pydrm_hold(), asyncio.Queue()
+    for job in range(jobs_left):
+        jobs.put_nowait(job)
+    page["finish_jobs_first"](hold, jobs)
+
+    with VirtualTime() as clock, suppress(TimeoutError):
+        clock.run(asyncio.wait_for(hold.begin_close(), 5))
+
+    assert [count for _, count in hold.losses] == ([jobs_left] if jobs_left else [])
