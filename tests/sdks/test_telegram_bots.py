@@ -218,13 +218,13 @@ def test_telegram_listener_that_is_cancelled_by_its_own_code_is_skipped(client):
             await bots._store(text)
             raise asyncio.CancelledError
 
-        await start(bots, partial(telegram_bot, bots, listener, []))
+        nodes = await start(bots, partial(telegram_bot, bots, listener, []))
 
         await bots.verify()
         await bots.verify()
 
         assert bots.stored == ["ann 1", "ann 2"]
-        assert bots.drm.status()["messages"]["discarded_messages"] == 2
+        assert nodes["a"].status()["messages"]["discarded_messages"] == 2
 
     run(scenario, client)
 
@@ -254,6 +254,26 @@ def test_first_bot_of_the_manual_works(monkeypatch):
     monkeypatch.setenv("PYDRM_CLUSTER", "bots")
     monkeypatch.setenv("PYDRM_NODE", "x")
     run(scenario, "aiogram")
+
+
+def test_build_function_of_the_manual_works(monkeypatch):
+    from telegram.ext import Application, ApplicationBuilder
+
+    code = next(one.code for one in blocks("python") if one.page == "docs/chat-bots.md" and "def build" in one.code)
+
+    async def scenario(bots):
+        def create_handler(node):
+            exec(code, page := {"token": f"1:ann-{node}", "start": None})
+            return partial(import_run("telegram"), build=page["build"])
+
+        monkeypatch.setattr(Application, "builder", lambda: ApplicationBuilder().base_url(f"{bots.vendor.url}/bot"))
+        await start(bots, create_handler)
+
+        for node in "ba":
+            await move(bots, node)
+            await bots.until(lambda node=node: bots.ann.consumers() == [node])
+
+    run(scenario, "telegram")
 
 
 def test_aiogram_bots_share_a_dispatcher_and_a_session_until_the_last_one_leaves():
