@@ -25,6 +25,8 @@ def error_events(source: str) -> Iterator[str]:
 
 
 def logged_events(source: str, methods: set[str]) -> Iterator[str]:
+    if not any(f".{method}(" in source for method in methods):  # parsing all files would take most of the time
+        return
     for function in ast.walk(ast.parse(source)):
         if not isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef):
             continue
