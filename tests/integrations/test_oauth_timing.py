@@ -88,6 +88,7 @@ async def test_rejected_token_that_the_provider_repeats_goes_to_all_callers(worl
     assert ({one.value for one in tokens}, world.provider.requests["ann"]) == ({token.value}, 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["raises", "hangs", "omits the refresh token"])
 @with_world
 async def test_grant_survives_a_save_that_is_broken_for_minutes(world, fault, caplog):
