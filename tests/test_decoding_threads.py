@@ -9,6 +9,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 import pydrm
 
 PACKAGE = Path(pydrm.__file__).parent
@@ -72,6 +74,7 @@ def test_only_the_listed_files_pass_a_type_to_msgspec_after_their_import():
     assert found == DECODED_LATER.keys()
 
 
+@pytest.mark.costly
 def test_their_structs_are_analyzed_at_import_time():
     printed = subprocess.check_output([sys.executable, "-c", PRINT_UNPREPARED], text=True)
 

@@ -53,6 +53,7 @@ with socket.create_server(("127.0.0.1", 0)) as inside:
 """
 
 
+@pytest.mark.costly
 @pytest.mark.linux
 def test_mutants_reach_only_their_own_loopback():
     with socket.create_server(("127.0.0.1", 0)) as outside:

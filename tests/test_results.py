@@ -22,6 +22,7 @@ def result(request):
     return request.param(*attrs.fields_dict(request.param))
 
 
+@pytest.mark.sampled(every=5)
 def test_fastapi_encodes_result(result):
     assert jsonable_encoder([result]) == [attrs.asdict(result)]
 

@@ -76,6 +76,7 @@ CONTENT_TYPES = st.sampled_from(["application/json", *bodies.LINES_TYPES])
 ENCODINGS = st.sampled_from(["utf-8", "utf-8-sig", "utf-16"])
 
 
+@pytest.mark.costly
 @given(INSTANCES, ENCODINGS)
 @settings(max_examples=30)
 def test_body_survives_a_round_trip(runner: asyncio.Runner, sent: msgspec.Struct, encoding: str):

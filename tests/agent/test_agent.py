@@ -727,6 +727,7 @@ def test_close_stops_all_handlers_and_opens_no_more() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.costly
 def test_closing_many_handles_lets_the_loop_run_in_between() -> None:
     """
     Starting all closes in one loop iteration would make the app look unresponsive, and the engine would let the lease
@@ -873,6 +874,7 @@ def test_handlers_that_never_become_ready_do_not_block_others() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.costly
 def test_drain_leaves_each_resource_unheld_only_briefly() -> None:
     """The node hands over one window at a time and continues as the receivers report the resources open."""
 
@@ -916,6 +918,7 @@ def test_drain_continues_when_the_receivers_handlers_hang() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.costly
 def test_reports_are_batched() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
@@ -930,6 +933,7 @@ def test_reports_are_batched() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.costly
 def test_a_large_start_makes_few_reports() -> None:
     """Each report costs all nodes an entry of the log, and nothing waits for these."""
 
@@ -973,6 +977,7 @@ def test_a_former_holder_does_not_wait_for_reports_of_others() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.costly
 def test_a_drain_does_not_wait_until_a_receiver_has_opened_everything_else() -> None:
     """A node continues its handover when half of a batch is reported open, so these reports must be prompt."""
 
@@ -1032,6 +1037,7 @@ def test_reports_are_retried_in_a_minority_partition() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.costly
 def test_releases_are_batched() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()

@@ -27,6 +27,7 @@ async def failing(script, count, nodes="a", **options):
     return provider
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("give_up_after", [0, 1])
 @pytest.mark.parametrize("origin", [{}, {"origin": "third_party"}, {"origin": "app"}])
 @in_virtual_time

@@ -22,6 +22,7 @@ from tests.real_kinds.cluster import with_cluster
 LARGE = bytes(1024 * 1024)
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("ending", ["returns", "raises", "hangs"])
 @with_cluster
 async def test_room_for_sends(cluster, ending, monkeypatch):
@@ -104,6 +105,7 @@ async def test_room_for_messages_on_a_link_that_breaks(cluster):
     assert len(await wires.offices["a"].ask("b", LARGE)) > len(LARGE)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("failures", [0, 5])
 @with_cluster
 async def test_slots_for_requests_to_retry_now(cluster, failures, monkeypatch):

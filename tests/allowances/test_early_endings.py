@@ -39,6 +39,7 @@ def webhook(server, **fields):
     return Webhook("r", url=server.url, allow=["127.0.0.1"], topics="orders", secret=SECRET, **fields)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["hook raises", "removed"])
 @with_cluster
 async def test_probe_of_a_circuit_breaker(cluster, ending):
@@ -81,6 +82,7 @@ async def test_probe_of_a_webhook(cluster, monkeypatch):
     assert probes._began_at == {}
 
 
+@pytest.mark.slow
 @with_cluster
 async def test_failed_request_does_not_keep_a_webhook_on_its_node(cluster):
     server = await start_server(cluster, 403)
@@ -152,6 +154,7 @@ async def test_share_of_a_refresh(cluster):
     assert request.cancelled()
 
 
+@pytest.mark.costly
 @with_cluster
 async def test_thread_of_a_hook(cluster):
     """`reconnect` cancels a callback that hangs, but only while the resource has no call in a thread."""

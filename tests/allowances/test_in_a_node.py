@@ -39,6 +39,7 @@ async def end(ending):
         raise ValueError("failed")
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize("hook", ["open", "close"])
 @each_ending
 @with_cluster
@@ -74,6 +75,7 @@ async def test_slots_for_opening_and_closing(cluster, hook, ending, monkeypatch)
     assert file_limit._starting == {}
 
 
+@pytest.mark.sampled(every=3)
 @each_ending
 @with_cluster
 async def test_connections_of_a_budget(cluster, ending):
@@ -138,6 +140,7 @@ async def accept(request):
     return web.Response()
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("ending", ["accepted", "rejected", "reset", "timed out"])
 @with_cluster
 async def test_slots_for_webhook_requests(cluster, ending, monkeypatch):
@@ -165,6 +168,7 @@ async def test_slots_for_webhook_requests(cluster, ending, monkeypatch):
         await drm.remove(id)
 
 
+@pytest.mark.slow
 @each_ending
 @with_cluster
 async def test_backlog_of_on_attempt(cluster, ending, monkeypatch):
@@ -209,6 +213,7 @@ async def test_slots_for_proposing_delivery_results(cluster, response, error, mo
     assert propose.await_count == count
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(("path", "status"), [("/v1/status", 200), ("/v1/nothing", 404), ("/v1/watch", 200)])
 @with_cluster
 async def test_admin_connections_and_requests(cluster, path, status, monkeypatch):
@@ -283,6 +288,7 @@ async def test_batch_resumes_reading_only_once_it_has_made_room(cluster):
             assert transport.resume_reading.call_count == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["returns", "raises"])
 @with_cluster
 async def test_read_ahead_of_an_interceptor(cluster, ending, monkeypatch):
@@ -333,6 +339,7 @@ async def test_queue_of_a_connection(cluster, ending, when_full):
     assert handled == list(range(20))
 
 
+@pytest.mark.sampled(every=7)
 @pytest.mark.parametrize("when_full", ["wait", "drop_oldest", "disconnect"])
 @pytest.mark.parametrize("error", [None, ValueError, Permanent])
 @with_cluster

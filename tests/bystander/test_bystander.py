@@ -25,6 +25,7 @@ def test_bystanders_are_unaffected(name):
     assert complaints(TROUBLES[name]) == {}
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("name", ["server resets", "callback raises"])
 def test_bystanders_are_unaffected_by_a_short_trouble(name):
     assert complaints(attrs.evolve(TROUBLES[name], copies=2, seconds=20)) == {}

@@ -206,6 +206,7 @@ def redis_port(tmp_path):
         yield server.port
 
 
+@pytest.mark.costly
 def test_backlog_of_a_websocket():
     async def scenario(world):
         await world.start()

@@ -42,6 +42,7 @@ async def test_receivers_that_hang_in_all_shared_slots_delay_no_other_webhook(cl
     assert requests == {"ann": 3 + 2, "bob": 1}
 
 
+@pytest.mark.costly
 @with_cluster
 async def test_fan_out_is_spread_over_iterations_of_the_event_loop(cluster, monkeypatch):
     """Each request may need a TLS handshake, which takes milliseconds of CPU time."""

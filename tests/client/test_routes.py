@@ -269,6 +269,7 @@ def remarks(caplog):
     return [record.getMessage() for record in caplog.records if record.name == "pydrm.client"]
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("route", ["worker", "client"])
 def test_an_invalid_option_is_reported_to_the_caller(routes, route, caplog):
     poll = {"url": "http://localhost/", "interval": 60, **NOWHERE}
@@ -281,6 +282,7 @@ def test_an_invalid_option_is_reported_to_the_caller(routes, route, caplog):
     assert routes["node"].remove("poll") == ["poll"]
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("route", ["worker", "client"])
 @pytest.mark.parametrize(
     ("old", "new", "warnings"),

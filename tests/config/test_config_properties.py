@@ -80,6 +80,7 @@ def failure_of(**arguments: Any) -> ConfigurationError | InvalidResource | None:
     return None
 
 
+@pytest.mark.costly
 @given(values=VALID)
 @settings(max_examples=30)
 def test_arguments_variables_and_file_agree(tmp_path_factory: pytest.TempPathFactory, values: dict[str, Any]):
@@ -101,6 +102,7 @@ def test_any_argument_is_accepted_or_its_error_names_a_field(value: object):
     assert [error for error in errors if isinstance(error, ConfigurationError) and not error.field] == []
 
 
+@pytest.mark.costly
 @given(TEXT)
 @settings(max_examples=30)
 def test_any_variable_is_accepted_or_its_error_names_a_field(text: str):

@@ -499,6 +499,7 @@ def test_a_hostile_frame_is_refused(data: bytes):
         decode_frame(data)
 
 
+@pytest.mark.slow
 @settings(derandomize=True, deadline=None, max_examples=500)
 @given(st.binary(max_size=200))
 @example(b"\x9a\x01" + b"\xff" * 60)

@@ -143,6 +143,7 @@ def assert_fenced(scenario: Scenario, command: type[Command], stale: Holder) -> 
     assert scenario.has_effect(command, scenario.holder)
 
 
+@pytest.mark.sampled(every=5)
 @commands_with("token")
 @pytest.mark.parametrize("node", ["a", "b"])
 def test_stale_token_has_no_effect(command, node):
@@ -159,6 +160,7 @@ def test_current_token_has_no_effect_from_another_node(command):
     assert_fenced(scenario, command, replace(scenario.former["b"], token=scenario.holder.token))
 
 
+@pytest.mark.sampled(every=3)
 @commands_with("incarnation")
 def test_stale_incarnation_has_no_effect(command):
     scenario = Scenario()
@@ -166,6 +168,7 @@ def test_stale_incarnation_has_no_effect(command):
     assert_fenced(scenario, command, replace(scenario.holder, incarnation=scenario.old_incarnation))
 
 
+@pytest.mark.sampled(every=3)
 @commands_with("token")
 def test_token_has_no_effect_after_its_lease_has_expired(command):
     """No other node is left, so no newer token exists."""

@@ -113,6 +113,7 @@ def test_expected_rejections_in_the_fixed_log_are_rejected():
     assert all(isinstance(built.state.sessions.response_to(("a", 1), n), Rejected) for n in range(1, len(REFUSED) + 1))
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("section", SECTIONS)
 def test_every_section_affects_the_digest(section: Section):
     """A table that is left out of `State.digest` could differ between replicas, and no node would notice."""

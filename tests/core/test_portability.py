@@ -85,6 +85,7 @@ def uses(source: str) -> Iterator[str]:
                 yield from (one.name for one in names)
 
 
+@pytest.mark.slow
 def test_core_has_only_the_listed_uses():
     found = Counter(f"{path.relative_to(CORE)}: {use}" for path in CORE.rglob("*.py") for use in uses(path.read_text()))
 

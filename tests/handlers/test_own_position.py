@@ -51,6 +51,7 @@ async def start(cluster, kind, where, handled):
     return drm, server
 
 
+@pytest.mark.sampled(every=7)
 @pytest.mark.parametrize("where", ["note_checkpoint", "checkpoint", "blocking", "on_assigned", "on_released"])
 @pytest.mark.parametrize("kind", ["http_poll", "redis_stream"])
 @with_cluster

@@ -15,6 +15,7 @@ async def publish(drm, url, count):
     await asyncio.gather(*(drm.publish("orders", number) for number in range(count)))
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("status", [429, 502])
 def test_occasional_errors_do_not_stall_a_webhook(status):
     numbers, delivered = itertools.count(), set()
@@ -54,6 +55,7 @@ def test_one_success_after_a_rate_limit_does_not_release_a_full_batch():
     run(scenario, respond)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("shares_url", [False, True])
 def test_polls_slow_down_during_an_outage_and_follow_the_first_that_recovers(shares_url):
     """Polls of one URL also share a circuit breaker."""

@@ -123,6 +123,7 @@ class Account:
             yield
 
 
+@pytest.mark.sampled(every=11)
 @pytest.mark.parametrize("action", ["resume", "pause and resume", "change"])
 @pytest.mark.parametrize("kind", KINDS)
 def test_repaired_resource_works_again_at_once(kind: str, action: str, tmp_path: Path) -> None:
@@ -221,6 +222,7 @@ def test_reconnect_ends_a_failure_or_a_quarantine_but_no_pause(state: str, error
     asyncio.run(scenario())
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize("action", ["reconnect", "change"])
 @pytest.mark.parametrize("kind", ["websocket", "http_stream", "http_poll"])
 def test_repair_outlasts_a_login_that_is_about_to_fail_permanently(kind: str, action: str) -> None:

@@ -46,6 +46,7 @@ def test_samples_have_every_field(kind):
     assert {name for flat in SAMPLES if flat["kind"] == kind for name in flat} >= fields_of(TYPED[kind])
 
 
+@pytest.mark.sampled(every=7)
 @pytest.mark.parametrize("form", [as_members, as_subclasses], ids=["enum", "sub"])
 @pytest.mark.parametrize("kind", sorted({flat["kind"] for flat in SAMPLES}))
 def test_member_acts_like_its_value(define, kind, form):

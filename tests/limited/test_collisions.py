@@ -14,6 +14,7 @@ from tests.limited.trial import Trial, cold_start, failover, polls, provider_res
 clusters = pytest.mark.parametrize("nodes", [3, 5])
 
 
+@pytest.mark.slow
 @clusters
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_cluster_uses_a_slow_limit_without_being_banned(nodes, seed):
@@ -30,6 +31,7 @@ def test_whole_nodes_see_each_others_connections(nodes):
     assert (result.closed, result.bans) == (0, 0)
 
 
+@pytest.mark.slow
 @clusters
 def test_cluster_uses_a_limit_without_bursts(nodes):
     result = Trial(cold_start, [Bucket(10)], nodes, seconds=110).run()
@@ -38,6 +40,7 @@ def test_cluster_uses_a_limit_without_bursts(nodes):
     assert result.rejected <= 280
 
 
+@pytest.mark.slow
 @clusters
 def test_shares_of_a_budget_may_collide(nodes):
     assert Trial(cold_start, [Window(1)], nodes, count=30, budget=0.9, seconds=120).run().closed == 0
@@ -89,11 +92,13 @@ def test_requests_that_waited_for_their_share_follow_the_pace_after_a_cooldown()
     assert trial.run().accepted >= 40
 
 
+@pytest.mark.slow
 @clusters
 def test_longest_cooldown_is_not_repeated_after_an_outage(nodes):
     assert Trial(failover, [Outage(0, 100), Window(1)], nodes, count=100, seconds=220).run().closed == 0
 
 
+@pytest.mark.slow
 @clusters
 def test_outage_gets_few_probes_although_connections_are_open(nodes):
     result = Trial(failover, [Outage()], nodes, count=60, seconds=200).run()
@@ -102,12 +107,14 @@ def test_outage_gets_few_probes_although_connections_are_open(nodes):
     assert result.rejected <= result.closed + 10
 
 
+@pytest.mark.slow
 @clusters
 def test_cluster_speeds_up_after_a_limit_is_lifted(nodes):
     """At one per second, this would take five minutes."""
     assert Trial(cold_start, [Lifted(30), Window(1)], nodes, count=300, seconds=120).run().closed == 0
 
 
+@pytest.mark.slow
 @clusters
 @pytest.mark.parametrize(("status", "rejected", "seconds"), [(429, 30, 60), (503, 60, 40)])
 def test_customers_that_are_always_rejected_do_not_stop_the_others(nodes, status, rejected, seconds):

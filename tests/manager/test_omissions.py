@@ -54,6 +54,7 @@ async def test_missing_callback_is_reported_once(cluster, address, field):
     assert f"add {field}='trades'" in warning
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize("case", ["no callbacks", "hook", "same call", "next call", "configured", "stopped"])
 @with_cluster
 async def test_websocket_that_only_sends_is_not_reported(cluster, address, case):
@@ -72,6 +73,7 @@ async def test_websocket_that_only_sends_is_not_reported(cluster, address, case)
     assert cluster.logged("resource.remark") == []
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("field", ["on_change", "on_response", "next_request"])
 @with_cluster
 async def test_poll_with_any_callback_is_not_reported(cluster, address, field):

@@ -199,6 +199,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.costly
 def test_full_disk_fails_livez_and_prints_one_line_without_logging(tmp_path: Path):
     ran = subprocess.run(
         [sys.executable, "-c", FULL],
@@ -236,5 +237,6 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.costly
 def test_full_disk_fails_livez_on_an_idle_node(tmp_path: Path):
     assert "No space left on device" in run_on_small_disk(IDLE, tmp_path, "20m").stdout

@@ -10,6 +10,7 @@ from pydrm import Resource
 from tests.real_kinds.cluster import with_cluster
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize(
     ("values", "warns"),
     [

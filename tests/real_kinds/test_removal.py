@@ -11,6 +11,8 @@ import asyncio
 import contextlib
 from functools import partial
 
+import pytest
+
 from pydrm import DrmError, Resource, Temporary
 from tests.real_kinds.app import App, register
 from tests.real_kinds.cluster import with_cluster
@@ -23,6 +25,7 @@ CUSTOM = ["leaving_custom", "leaving_broken"]
 HOST = "127.0.0.1"
 
 
+@pytest.mark.costly
 @with_cluster
 async def test_node_forgets_resources_that_have_left(cluster):
     (a, b), staying, leaving = await start(cluster)
@@ -42,6 +45,7 @@ async def test_node_forgets_resources_that_have_left(cluster):
     assert "\n".join(references(a._node.agent, names)) == ""
 
 
+@pytest.mark.costly
 @with_cluster
 async def test_others_and_a_successor_work_after_a_removal(cluster):
     (_, b), staying, leaving = await start(cluster)

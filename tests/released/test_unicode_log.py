@@ -19,6 +19,7 @@ from tests.core.build import through_bytes
 from tests.released.unicode_log import PATH, RARE_COMMANDS, digest_of
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("snapshot_interval", [None, 50], ids=["whole log", "from snapshots"])
 def test_each_entry_gives_the_stored_digest(snapshot_interval: int | None):
     log = msgspec.msgpack.decode(lzma.decompress(PATH.read_bytes()), type=list[tuple[bytes, int]])

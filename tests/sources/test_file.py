@@ -51,6 +51,7 @@ data:
 """
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(
     ("name", "content", "fields"),
     [
@@ -98,6 +99,7 @@ def test_a_file_that_changes_is_read_again(tmp_path: Path) -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("content", ['{"data": [', "", "[]", "7"])
 def test_a_file_that_is_half_written_or_empty_changes_nothing(tmp_path: Path, content: str) -> None:
     """The source shows the reason, and uses the next valid file."""

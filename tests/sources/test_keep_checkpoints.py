@@ -23,6 +23,7 @@ def unlist(cluster: SimulatedCluster, *ids: str) -> None:
         cluster.listing.past[id].append((cluster.listing.serial, False))
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(
     ("fields", "later_s", "first_s"),
     [({}, None, 3600), ({"keep_checkpoints": 90}, 90, 3600), ({"keep_checkpoints": "2h"}, 7200, 7200)],

@@ -69,7 +69,11 @@ def refresh(drm: ResourceManager, *, force: bool = False) -> Awaitable[Refreshed
 
 
 def scenario(test: Callable[[], Awaitable[None]]) -> Callable[[], None]:
-    return lambda: run_scenario(test)
+
+    def run() -> None:  # pytest cannot mark a lambda
+        run_scenario(test)
+
+    return run
 
 
 @scenario
@@ -299,6 +303,7 @@ async def test_source_that_skips_entries_is_failing_until_they_are_corrected() -
         await until(lambda: drm.status()["failing"]["total"] == 0)
 
 
+@pytest.mark.costly
 @scenario
 async def test_why_gives_the_redacted_reasons_of_the_first_skipped_entries() -> None:
     def error(id: str) -> str:

@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise
 
+import pytest
+
 from pydrm import Resource
 from pydrm.core.commands.request import Command
 from pydrm.core.commands.resources import AddResources
@@ -83,6 +85,7 @@ def test_long_list_is_applied_in_batches() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.costly
 def test_a_long_list_is_freed_in_parts() -> None:
     """All at once, 100,000 entries would keep the event loop busy for many milliseconds."""
 

@@ -33,6 +33,7 @@ def test_settings_are_kept(data, is_enabled):
         gc.enable()
 
 
+@pytest.mark.costly
 @each_outcome
 def test_other_threads_never_run_while_the_collector_is_disabled(data):
     """If one did, its own `gc.disable()` would be undone."""

@@ -26,6 +26,7 @@ def written(path: Path, text: str = "content") -> Path:
     return path
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("is_limited", [False, True])
 def test_a_node_sends_none_of_its_own_files(tmp_path: Path, is_limited: bool) -> None:
     """Not even if `readable_directories` allows them. The app's files in the same directories stay readable."""

@@ -51,6 +51,7 @@ def test_plain_words_of_a_query_stay_readable():
     assert text == "subscribe: no 'orders' or 'author' on type 'Subscription' for {x}."
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(
     "renewal",
     [
@@ -85,6 +86,7 @@ def test_the_two_newest_values_of_a_key_are_kept():
     assert shown("one1 two2 three3", secrets) == "one1 {x} {x}"
 
 
+@pytest.mark.costly
 def test_token_at_the_end_of_a_long_login_is_redacted():
     login = [*({"symbol": f"symbol-{number}"} for number in range(1000)), {"token": RENEWED}]
 
@@ -98,6 +100,7 @@ def test_huge_token_is_redacted():
     assert not any(map(str.isdigit, shown(f"bad {token}", subscribe=token)))
 
 
+@pytest.mark.costly
 def test_the_secrets_are_bounded_whatever_is_sent():
     messages = [{f"token{n}": f"{n}" * 50_000, "words": [f"word {n} {m}" for m in range(600)]} for n in range(100)]
 

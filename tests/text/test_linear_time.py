@@ -187,6 +187,7 @@ LOOPS: dict[str, tuple[Callable[[Any], object], Callable[[int], Any]]] = {
 }
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize("name", LOOPS)
 def test_functions_that_see_untrusted_text_take_linear_time(name: str) -> None:
     assert is_linear(*LOOPS[name])
@@ -226,6 +227,7 @@ def test_validation_does_not_expand_a_template_without_bound() -> None:
     assert len(render("{a}" * 10_000, values)) < 8 * 2**20
 
 
+@pytest.mark.costly
 def test_a_huge_text_is_truncated_before_it_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     error = ValueError("start" + " \n" * 500_000 + "end")
 

@@ -81,6 +81,7 @@ def run(fields: Callable[[str], dict[str, Any]], response: bytes, caplog: pytest
         return asyncio.run(scenario()) + caplog.text
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize(
     "url", [f"//:{KEY}/Q=@127.0.0.1:1/0", f"//127.0.0.1:1/{KEY}@127.0.0.1:1", f"//:[{KEY}]@127.0.0.1:1"]
 )
@@ -103,6 +104,7 @@ def test_a_password_that_breaks_its_url_is_not_shown(
     assert not pieces_in(run(lambda _: {"url": "{env:FEED_URL}", **fields}, b"", caplog))
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize(
     ("fields", "response"),
     [

@@ -122,6 +122,7 @@ async def once_more(hold: Hold) -> None:
 # --- rates ------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_connect_rate_is_shared_by_three_nodes() -> None:
     """Any interval exceeds the rate by at most one per node. Busy nodes use nearly the full rate."""
 
@@ -142,6 +143,7 @@ def test_connect_rate_is_shared_by_three_nodes() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 def test_a_failover_does_not_break_the_rate() -> None:
     """The other nodes open the dead node's resources at the rate, not at the same instant."""
 
@@ -166,6 +168,7 @@ def test_a_failover_does_not_break_the_rate() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 def test_request_rate_is_shared_by_all_nodes() -> None:
     """Each node has a part of the rate, in proportion to its resources of the group."""
 
@@ -493,6 +496,7 @@ def test_connections_that_are_open_when_a_limit_is_set_stay_open_and_count() -> 
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 def test_sessions_are_counted_for_a_day(monkeypatch) -> None:
     """A resource that reconnects every second does not exceed the limit."""
     for interval in ("outages._WATCH_S", "health.monitor._UPGRADE_CHECK_S", "health.slow_calls.CHECK_INTERVAL_S"):
@@ -526,6 +530,7 @@ def test_sessions_are_counted_for_a_day(monkeypatch) -> None:
 # --- cooldowns --------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_429_on_one_node_starts_a_cooldown_on_all_nodes() -> None:
     """No node connects or sends a request during the cooldown, and they resume with jitter."""
 
@@ -553,6 +558,7 @@ def test_429_on_one_node_starts_a_cooldown_on_all_nodes() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 def test_cooldown_applies_to_a_group_without_a_limit() -> None:
     """Resources that are added meanwhile are opened afterwards."""
 
@@ -648,6 +654,7 @@ def test_waiting_for_a_port_cooldown_uses_no_host_session_or_permit() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(("group", "name"), [(API, API), (API, f"{API}:9443"), ("::1", "[::1]:80"), ("", API)])
 def test_moving_resource_stays_open_on_its_old_holder_during_a_cooldown(group: str, name: str) -> None:
     """Otherwise it would stay closed for the rest of the cooldown, up to a day."""

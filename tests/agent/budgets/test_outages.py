@@ -57,6 +57,7 @@ class ThirdParty:
         raise Temporary("connection lost")
 
 
+@pytest.mark.slow
 def test_all_resources_reopen_soon_after_the_first() -> None:
     """This covers resources in backoff and in quarantine, which can last a minute."""
 
@@ -79,6 +80,7 @@ def test_all_resources_reopen_soon_after_the_first() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 def test_all_resources_reopen_with_the_first_if_the_host_is_known_healthy() -> None:
     async def scenario() -> None:
         agents, actor = AgentCluster(), Actor()
@@ -99,6 +101,7 @@ def test_all_resources_reopen_with_the_first_if_the_host_is_known_healthy() -> N
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 def test_host_that_drops_every_connection_gets_no_extra_attempts() -> None:
     async def scenario() -> None:
         agents, actor = AgentCluster(), Actor()
@@ -117,6 +120,7 @@ def test_host_that_drops_every_connection_gets_no_extra_attempts() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 def test_broken_resource_is_not_retried_whenever_another_reconnects() -> None:
     async def scenario() -> None:
         agents, actor = AgentCluster(), Actor()
@@ -135,6 +139,7 @@ def test_broken_resource_is_not_retried_whenever_another_reconnects() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["a takeover", "a handoff"])
 def test_takeover_opens_immediately_while_reconnects_are_spread_out(how: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reconnect_spread, "SPREAD_S", 1e6)

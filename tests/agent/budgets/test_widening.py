@@ -172,6 +172,7 @@ def limited_host(limited: set[str]) -> Actor:
     return actor
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("group", [API, ""], ids=["host as group", "no group"])
 def test_rate_limit_of_a_resource_with_a_hook_stops_only_that_one_on_all_nodes(group: str) -> None:
     async def scenario() -> None:
@@ -213,6 +214,7 @@ def test_rate_limits_of_several_resources_with_a_hook_delay_new_ones(group: str)
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("group", [API, ""], ids=["host as group", "no group"])
 def test_long_delay_stops_the_host_for_a_minute_and_the_rejected_resource_in_full(group: str) -> None:
     async def scenario() -> None:
@@ -240,6 +242,7 @@ def test_long_delay_stops_the_host_for_a_minute_and_the_rejected_resource_in_ful
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 def test_ban_of_the_address_rejects_each_resource_once() -> None:
     async def scenario() -> None:
         ids = [f"r{number}" for number in range(10)]

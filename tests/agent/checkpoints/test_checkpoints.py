@@ -323,6 +323,7 @@ def test_an_invalid_checkpoint_is_refused_before_anything_is_saved() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.costly
 def test_large_checkpoints_are_split_to_fit_the_command_size_limit() -> None:
     """Both while the handlers run and with their releases."""
 

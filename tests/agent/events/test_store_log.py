@@ -35,6 +35,7 @@ async def listed(cluster, ids: list[str], keep: object):
     return drm
 
 
+@pytest.mark.slow
 @with_cluster
 async def test_removal_of_several_webhooks_is_one_warning(cluster):
     ids = ["stays", "ann", "bob", "cat", "dan", "eve", "idle"]
@@ -51,6 +52,7 @@ async def test_removal_of_several_webhooks_is_one_warning(cluster):
     ]
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(("keep", "warnings"), [(90, 1), ("0s", 0), (None, 0)])
 @with_cluster
 async def test_first_list_after_a_move_only_warns_with_the_field(cluster, keep, warnings):

@@ -130,6 +130,7 @@ def run_failing(code: str, fail: Callable[[str], None], count: int = 1, failures
     asyncio.run(scenario())
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize(
     "code", ["handler", "close", "setup", "fetch_resources", "on_connect", "after yield", "on_request", "callback"]
 )

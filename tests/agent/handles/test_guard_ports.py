@@ -251,6 +251,7 @@ uvloop.run(main())
 """
 
 
+@pytest.mark.costly
 def test_nothing_is_patched_without_the_option():
     subprocess.run([sys.executable, "-c", WITHOUT_THE_OPTION], check=True, timeout=120, cwd=Path(__file__).parents[3])
 

@@ -21,6 +21,7 @@ def take(caplog):
     return events
 
 
+@pytest.mark.slow
 @in_virtual_time
 async def test_outage_is_logged_when_it_begins_changes_and_ends(caplog):
     caplog.set_level(logging.INFO, "pydrm")
@@ -75,6 +76,7 @@ async def test_end_of_a_brief_outage_is_no_warning(caplog):
     assert [one.levelname for one in caplog.records if one.event_name.startswith("outage.")] == ["INFO"]
 
 
+@pytest.mark.slow
 @in_virtual_time
 async def test_count_omits_the_attempts_if_there_were_none(caplog):
     provider = Provider(raising(lambda: Temporary("closed for the day", delay=86_400)))

@@ -109,6 +109,7 @@ async def on_last_node(elsewhere, on_last):
     return provider
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(
     ("elsewhere", "on_last", "has_recovered", "is_back"),
     [(500, 403, False, True), (403, 403, True, True), (403, 403, False, False), (500, 404, True, False)],
@@ -125,6 +126,7 @@ async def test_last_node_starts_another_round_if_the_fault_may_be_its_own(elsewh
     assert provider.is_open("r") == is_back
 
 
+@pytest.mark.slow
 @in_virtual_time
 async def test_nodes_that_fail_in_different_ways_do_not_take_turns_forever():
     provider = Provider(lambda hold: responding(403 if hold.node == "a" else 407)(hold), "ab")
@@ -149,6 +151,7 @@ async def test_end_of_an_outage_ends_only_the_backoff(script, attempts, monkeypa
     assert len(provider.attempts["r"]) == attempts
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(("open_s", "messages", "has_worked"), [(6, 0, True), (1, 10, True), (1, 1, False)])
 @in_virtual_time
 async def test_drop_after_a_quarantine_reconnects_at_once_only_after_work(open_s, messages, has_worked):

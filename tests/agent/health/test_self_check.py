@@ -128,6 +128,7 @@ def test_trials_interrupt_one_resource_at_growing_intervals_until_the_node_has_r
     assert [name for name in warnings if name.startswith("node.")] == ["node.impaired", "node.recovered"]
 
 
+@pytest.mark.costly
 def test_a_failed_trial_with_overlap_leaves_the_resource_with_its_holder() -> None:
     """The move must end: while it is under way, the holder could not hand the resource over."""
 
@@ -145,6 +146,7 @@ def test_a_failed_trial_with_overlap_leaves_the_resource_with_its_holder() -> No
     run_scenario(scenario)
 
 
+@pytest.mark.costly
 def test_an_impaired_node_that_restarts_gets_one_resource_before_its_share() -> None:
     async def scenario() -> None:
         cluster = await three_nodes()
@@ -191,6 +193,7 @@ def test_an_outage_of_the_third_party_impairs_no_node(outage_s: int, resources: 
     run_scenario(scenario)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("fails_at", ["a", "abc"])
 def test_one_customer_impairs_no_node(fails_at: str) -> None:
     """Neither if its resource is broken, nor if its firewall blocks one node."""
@@ -216,6 +219,7 @@ def test_one_customer_impairs_no_node(fails_at: str) -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.costly
 def test_a_node_whose_only_resource_was_blocked_by_its_customer_recovers_with_another_one() -> None:
     async def scenario() -> None:
         cluster = await three_nodes()

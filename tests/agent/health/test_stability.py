@@ -93,6 +93,7 @@ def test_pair_is_separated_across_zones():
     run_scenario(scenario)
 
 
+@pytest.mark.costly
 def test_pair_that_only_one_node_can_open_gets_a_single_early_attempt():
     async def scenario():
         feed = Feed()

@@ -611,12 +611,14 @@ def random_run(seed: int) -> Run:
     return run
 
 
+@pytest.mark.sampled(every=11)
 @pytest.mark.parametrize("seed", range(200))
 def test_no_lease_outlives_its_accepted_end(seed: int):
     """Holds under any delays and stalls, and with clock rates that differ by up to 1%."""
     assert random_run(seed).overlaps == []
 
 
+@pytest.mark.slow
 def test_random_runs_cover_all_cases():
     """Sanity check: leases are renewed, expire and are restored, and some expiries come too late."""
     runs = [random_run(seed) for seed in range(20)]
@@ -627,6 +629,7 @@ def test_random_runs_cover_all_cases():
     assert sum(run.stale for run in runs) > 10
 
 
+@pytest.mark.slow
 def test_random_runs_detect_a_margin_smaller_than_the_clock_drift(monkeypatch: pytest.MonkeyPatch):
     """Negative control: without a margin, a slow clock's lease outlives its expiry by milliseconds."""
     monkeypatch.setattr(lease_rule, "margin_s", lambda ttl_s: 0.0)
@@ -636,6 +639,7 @@ def test_random_runs_detect_a_margin_smaller_than_the_clock_drift(monkeypatch: p
     assert 0 < max(overlaps, default=0) < 0.05
 
 
+@pytest.mark.slow
 def test_random_runs_detect_a_lease_counted_from_apply_time(monkeypatch: pytest.MonkeyPatch):
     """Negative control: a renewal that the holder applies late would extend its lease beyond the voters' deadline."""
     applied_renew = LeaseRenewer.applied_renew

@@ -70,6 +70,7 @@ class Nodes:
         return self.now - began
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("host", ["example.com", "customer{}.example.com"])
 @pytest.mark.parametrize("delay_s", [0.5, 2.0])
 def test_failover_to_a_slow_server_takes_about_one_round(delay_s, host):
@@ -83,6 +84,7 @@ def test_failover_to_a_slow_server_takes_about_one_round(delay_s, host):
     assert nodes.run() < delay_s + 1.5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("host", ["example.com", "customer{}.example.com"])
 @pytest.mark.parametrize("delay_s", [0.01, 0.5, 2.0])
 def test_server_that_accepts_100_per_second_sees_no_timeouts_from_three_nodes(delay_s, host):
@@ -163,6 +165,7 @@ def test_third_parties_take_turns():
     assert Counter(opens.next(0.0)[0][0] for _ in range(10)) == {"a": 5, "b": 5}
 
 
+@pytest.mark.slow
 def test_departed_third_parties_are_forgotten():
     nodes = Nodes()
     for number in range(2 * IDLE_LIMITS_MAX):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.progress import STABLE_S
 from pydrm.core.commands.handles import GiveUp
@@ -12,6 +14,7 @@ from pydrm.errors import Reconnect
 from tests.agent.agent_cluster import AgentCluster, run_scenario, until
 
 
+@pytest.mark.costly
 def test_long_lived_connection_is_replaced_immediately_under_the_same_token() -> None:
     async def scenario() -> None:
         runs: list[tuple[int, float]] = []

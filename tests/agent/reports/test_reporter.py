@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from pydrm.agent.reports.report_queue import PACE_S
 from pydrm.core.state.records.assignments import Condition
 from tests.agent.agent_cluster import Actor, AgentCluster, run_scenario, until
@@ -12,6 +14,7 @@ from tests.agent.handles.handlers import given_up, refusing
 IDS = [f"r{number}" for number in range(60)]
 
 
+@pytest.mark.costly
 def test_repeated_failures_are_paced_but_a_first_failure_is_not():
     async def scenario():
         cluster = AgentCluster()
@@ -30,6 +33,7 @@ def test_repeated_failures_are_paced_but_a_first_failure_is_not():
     run_scenario(scenario)
 
 
+@pytest.mark.costly
 def test_give_ups_are_paced_while_every_node_fails():
     async def scenario():
         cluster = AgentCluster()

@@ -379,6 +379,7 @@ def test_pairs_with_one_eligible_node_are_scanned_once_per_command(monkeypatch: 
     assert counted == []
 
 
+@pytest.mark.slow
 def test_cost_of_moving_pairs_is_proportional_to_the_moves():
     """All nodes apply a command at the same time, and none renews its lease meanwhile."""
 

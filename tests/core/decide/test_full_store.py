@@ -123,6 +123,7 @@ def test_the_space_of_removed_webhooks_is_used_first(monkeypatch: pytest.MonkeyP
     assert len(backlog(built, "kept")) == 5
 
 
+@pytest.mark.slow
 def test_eviction_cost_is_independent_of_the_number_of_tied_backlogs(monkeypatch: pytest.MonkeyPatch):
     def cost(webhooks: int) -> int:
         monkeypatch.setattr(events, "DELIVERIES_MAX", webhooks)
@@ -443,6 +444,7 @@ def test_dead_letter_that_a_claim_displaces_is_counted(monkeypatch):
     assert (backlog(built, "r"), built.state.event_store.dropped("r")) == (["unknown"], 1)
 
 
+@pytest.mark.sampled(every=7)
 @pytest.mark.parametrize(("limit", "value"), LIMITS)
 @pytest.mark.parametrize("how", ["paused", "failing"])
 @pytest.mark.parametrize(("protocol", "left"), [(6, 0), (7, 2)])
@@ -553,6 +555,7 @@ def test_receiver_that_has_worked_counts_in_the_fill_level_despite_brief_failure
     assert fill(built) == expected
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize(("limit", "value"), [("EVENTS_MAX", 40), ("DELIVERIES_MAX", 40), ("PAYLOADS_BYTES_MAX", 80)])
 @pytest.mark.parametrize("seed", range(4))
 def test_publisher_that_watches_the_fill_level_loses_nothing(monkeypatch, limit, value, seed):

@@ -27,6 +27,7 @@ def phases(machine: Cluster, phase: Phase) -> int:
     return sum(assignment.phase is phase for assignment in machine.state.assignments.values())
 
 
+@pytest.mark.slow
 def test_expiry_reassigns_one_batch_and_place_does_the_rest():
     """A node with a million resources must not stop the log of the cluster when it dies."""
     machine = cluster("a", "b", resources=numbered(2 * MANY), checked=False)
@@ -42,6 +43,7 @@ def test_expiry_reassigns_one_batch_and_place_does_the_rest():
     assert phases(machine, Phase.HELD) == 2 * MANY
 
 
+@pytest.mark.slow
 def test_remaining_resources_keep_their_dead_holder_until_reassigned():
     """It is not forgotten: `Index.dead` names the incarnation until all its resources are taken from it."""
     machine = cluster("a", "b", resources=numbered(2 * MANY), checked=False)
@@ -56,6 +58,7 @@ def test_remaining_resources_keep_their_dead_holder_until_reassigned():
     assert list(machine.state.index.dead) == []
 
 
+@pytest.mark.slow
 def test_any_command_continues_pending_placement():
     """The stages run after each command, so a busy cluster makes progress without `Place`."""
     machine = cluster("a", "b", resources=numbered(2 * MANY), checked=False)
@@ -93,6 +96,7 @@ def test_join_starts_one_batch_of_moves_and_place_starts_the_rest():
     assert phases(machine, Phase.RELEASING) == MANY // 2
 
 
+@pytest.mark.slow
 def test_drain_starts_moves_in_batches():
     """Nothing else is moved meanwhile."""
     machine = cluster("a", "b", resources=numbered(2 * MANY), checked=False)
@@ -106,6 +110,7 @@ def test_drain_starts_moves_in_batches():
     assert all(a.holder.node == "a" for a in machine.state.assignments.values() if a.phase is Phase.RELEASING)
 
 
+@pytest.mark.slow
 def test_resources_are_taken_from_a_dead_node_in_the_order_of_their_tokens():
     """By token, so that a replica that read a snapshot takes them in the same order."""
     machine = cluster("a", "b", resources=numbered(2 * MANY), checked=False)
@@ -115,6 +120,7 @@ def test_resources_are_taken_from_a_dead_node_in_the_order_of_their_tokens():
     assert changed_by(machine.expire("a")) == oldest
 
 
+@pytest.mark.slow
 def test_a_node_that_restarts_gets_its_own_resources_back_step_by_step():
     """A node that replaces its own former process gets its resources back in batches, and nothing else moves."""
     machine = cluster("a", "b", resources=numbered(2 * MANY), checked=False)

@@ -120,6 +120,7 @@ class SourceLog(RandomLog):
         return self.said[-1]
 
 
+@pytest.mark.slow
 def test_replica_from_a_snapshot_keeps_restores_and_expires_the_same_checkpoints(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(kept_checkpoints, "KEPT_MAX", 4)
     log = SourceLog(seed=1, newest=True)
@@ -138,6 +139,7 @@ def test_replica_from_a_snapshot_keeps_restores_and_expires_the_same_checkpoints
     assert dropped_by >= {AddResources, RemoveResources, Release, Renew}
 
 
+@pytest.mark.slow
 def test_random_logs_make_changes_with_every_command():
     """A new command needs a generator in `RandomLog`, so that the tests above cover it."""
     wanted = set(COMMANDS)

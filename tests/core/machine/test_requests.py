@@ -85,6 +85,7 @@ def test_a_request_below_its_clients_floor_is_refused():
     assert machine.digest == before
 
 
+@pytest.mark.slow
 def test_results_below_the_floor_are_forgotten():
     """The table keeps only results that clients still wait for."""
     machine = cluster("a")

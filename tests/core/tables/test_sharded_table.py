@@ -115,6 +115,7 @@ def test_table_is_cleared_in_steps():
     assert (len(table), table.digest) == (0, 0)
 
 
+@pytest.mark.slow
 def test_full_read_is_safe_during_concurrent_writes():
     """Each list is consistent on its own; two lists may be from different moments."""
     table = RecordTable()
@@ -134,6 +135,7 @@ def test_full_read_is_safe_during_concurrent_writes():
     writer.join()
 
 
+@pytest.mark.slow
 def test_gc_work_does_not_grow_with_the_number_of_resources():
     """The GC visits every tracked object, and the node stalls meanwhile."""
     machine = cluster("a", "b", "c", resources=numbered(100), checked=False)

@@ -166,11 +166,13 @@ assert Path("data/lock").read_bytes() == content
 """
 
 
+@pytest.mark.costly
 def test_a_full_disk_is_noticed_while_the_journal_can_still_grow(tmp_path: Path):
     """The journal's last block can last an idle node for minutes."""
     assert run_on_small_disk(FILLED, tmp_path, "4m").stdout == "No space left on device\n"
 
 
+@pytest.mark.costly
 def test_a_file_system_that_reports_no_free_space_is_not_full(tmp_path: Path):
     """Such as a tmpfs without a limit."""
     program = """

@@ -243,6 +243,7 @@ def test_state_of_an_identical_replica_is_read_from_snapshots_of_its_own_cluster
 # --- whenever it is interrupted --------------------------------------------------------------------------------------
 
 
+@pytest.mark.costly
 @on_a_loop
 @pytest.mark.parametrize("made", [False, True])
 async def test_crash_leaves_the_old_cluster_or_an_unstartable_directory(made: bool):

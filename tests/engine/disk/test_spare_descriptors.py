@@ -8,6 +8,8 @@ import sys
 import threading
 from pathlib import Path
 
+import pytest
+
 from pydrm import ResourceManager
 from pydrm.engine.snapshots.snapshotter import Snapshotter
 from tests.waiting import until
@@ -54,6 +56,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.costly
 def test_a_node_without_free_descriptors_starts_segments_and_takes_snapshots(tmp_path: Path) -> None:
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM], cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False

@@ -244,6 +244,7 @@ def test_a_damaged_handshake_is_incomplete_or_refused(
     assert a.certificate is None or a.certificate.node == "b"
 
 
+@pytest.mark.costly
 @settings(derandomize=True, deadline=None, max_examples=15, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(st.lists(st.integers(1, 400), min_size=1, max_size=8))
 def test_result_is_independent_of_chunking(certificates: Certificates, sizes: list[int]):

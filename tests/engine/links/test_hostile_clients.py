@@ -377,6 +377,7 @@ async def hang_about(address: str) -> None:
             await asyncio.sleep(0.02)
 
 
+@pytest.mark.costly
 def test_node_out_of_descriptors_keeps_its_links_and_resumes_listening(addresses: Addresses):
     """Meanwhile connections wait in the backlog, without flooding the logs."""
     process = subprocess.Popen(

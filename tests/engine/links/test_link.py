@@ -144,6 +144,7 @@ slow = settings(derandomize=True, deadline=None, max_examples=100, suppress_heal
 with_handshake = settings(slow, max_examples=25)  # each takes ten times as long
 
 
+@pytest.mark.costly
 @slow
 @given(frames, sizes, st.booleans())
 def test_frames_come_out_whole_and_in_order_however_they_arrive(sent: list[Frame], sizes: list[int], accepts: bool):
@@ -171,6 +172,7 @@ def test_link_reuses_its_read_buffer():
     assert asyncio.run(run()).frames == FRAMES
 
 
+@pytest.mark.costly
 @slow
 @given(
     st.lists(
@@ -198,6 +200,7 @@ def test_the_frames_of_a_stream_do_not_depend_on_how_it_is_split(data: bytes, si
     assert whole_stream.written == b""
 
 
+@pytest.mark.costly
 @slow
 @given(frames.filter(bool), st.floats(0, 1, exclude_max=True), st.integers(1, 255), sizes)
 def test_frames_before_corruption_are_delivered_without_an_exception(

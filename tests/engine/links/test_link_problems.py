@@ -49,6 +49,7 @@ def test_problem_is_not_logged_again_for_each_new_log_entry(clock: Clock, caplog
     assert caplog.messages == ["b had entry 99"]
 
 
+@pytest.mark.costly
 def test_logging_is_bounded_for_untrusted_peers_with_changing_names(clock: Clock, caplog: pytest.LogCaptureFixture):
     """Otherwise they could fill the disk."""
     problems = LinkProblems(clock)

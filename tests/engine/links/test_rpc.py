@@ -347,6 +347,7 @@ def test_invalid_chunk_is_rejected(changed: dict[str, object]):
         check_chunk(msgspec.structs.replace(piece, **changed))
 
 
+@pytest.mark.costly
 @given(
     st.lists(
         st.builds(

@@ -128,6 +128,7 @@ async def eavesdropped(there: str, onwards: str):
 FOREIGN = Authority.make(CLUSTER, days=9)
 
 
+@pytest.mark.sampled(every=7)
 @pytest.mark.parametrize(
     ("how", "found", "told"),
     [
@@ -339,6 +340,7 @@ async def test_a_link_ends_when_a_certificate_that_it_was_made_with_has_expired(
 # --- order and queues ------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.costly
 @on_a_loop
 async def test_frames_arrive_in_the_order_in_which_they_were_sent(addresses: Addresses, certificates: Certificates):
     """Covers small, large and maximum-size frames, in bursts that exceed the socket buffers."""

@@ -106,6 +106,7 @@ def watch(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., Watched]]:
 # --- how a process ends ----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     "line",
     [
@@ -125,6 +126,7 @@ def test_every_way_to_end_the_process_sends_a_notice(watch, line: str):
     assert watched.is_noticed()
 
 
+@pytest.mark.costly
 def test_a_core_dump_sends_a_notice(watch, tmp_path: Path):
     is_elsewhere = Path("/proc/sys/kernel/core_pattern").read_text().startswith(("|", "/", "@"))
     if is_elsewhere or resource.getrlimit(resource.RLIMIT_CORE)[1] == 0:
@@ -136,6 +138,7 @@ def test_a_core_dump_sends_a_notice(watch, tmp_path: Path):
     assert watched.is_noticed()
 
 
+@pytest.mark.costly
 @pytest.mark.skipif(os.geteuid() != 0, reason="the other tests already run without root")
 def test_exit_notice_needs_no_privileges(watch):
     watched = watch("import encodings.idna, concurrent.futures.thread; os.setuid(65534)")
@@ -175,6 +178,7 @@ def test_no_notice_is_sent_while_the_process_or_a_fork_can_run(watch, line: str)
     assert watched.is_noticed()
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("has_threads", [False, True])
 @pytest.mark.many_files
 def test_the_kernel_closes_all_other_connections_first(watch, has_threads: bool):
@@ -206,6 +210,7 @@ def test_the_kernel_closes_all_other_connections_first(watch, has_threads: bool)
 # --- giving up -------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("before", ["pass", "os.fork() or time.sleep(1000)"])
 def test_a_withdrawn_notice_is_never_sent(watch, before: str):
     watched = watch()
@@ -219,6 +224,7 @@ def test_a_withdrawn_notice_is_never_sent(watch, before: str):
     assert not watched.exited.is_set()
 
 
+@pytest.mark.costly
 def test_no_token_is_sent_after_a_withdrawal(watch):
     watched = watch("notices.withdraw('why')", timeout_s=SHORT_S)
 
@@ -227,6 +233,7 @@ def test_no_token_is_sent_after_a_withdrawal(watch):
     assert (watched.ready.is_set(), watched.exited.is_set()) == (False, False)
 
 
+@pytest.mark.costly
 def test_no_token_is_sent_while_an_earlier_fork_may_have_a_valid_lease(watch):
     """That fork has not inherited the mapping. Here it is made while the offer is in progress."""
     fork = "lambda *_: sign(*_) or os.fork() or time.sleep(1000)"
@@ -240,6 +247,7 @@ def test_no_token_is_sent_while_an_earlier_fork_may_have_a_valid_lease(watch):
     assert (watched.ready.is_set(), watched.exited.is_set()) == (False, False)
 
 
+@pytest.mark.costly
 def test_an_offer_waits_until_the_lease_of_an_earlier_fork_has_expired(watch):
     watched = watch("notices.lease_s = lambda: 0.5; began = time.monotonic(); os.fork() or time.sleep(1000)")
 
@@ -299,6 +307,7 @@ def test_a_kernel_without_signatures_is_detected(monkeypatch: pytest.MonkeyPatch
     assert "cannot sign" in KernelNotices().unsupported
 
 
+@pytest.mark.costly
 def test_a_fin_does_not_count_if_the_kernels_ignore_signatures(watch, monkeypatch: pytest.MonkeyPatch):
     """Even if the other end has not noticed it. The FIN might come from a proxy."""
     monkeypatch.setattr(exit_notices, "_set_key", lambda sock, host, key: None)
@@ -313,6 +322,7 @@ def test_a_fin_does_not_count_if_the_kernels_ignore_signatures(watch, monkeypatc
 # --- networks --------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.costly
 def test_a_proxy_passes_no_token_and_its_fin_is_no_notice(watch):
     server = socket.create_server(("127.0.0.1", 0))
     stop = threading.Event()
@@ -442,6 +452,7 @@ def test_a_network_that_changes_segments_is_reported_and_passes_no_notice(networ
     assert watched.is_quiet()
 
 
+@pytest.mark.costly
 def test_a_firewall_that_has_forgotten_the_connection_passes_no_notice(network: Network):
     stateful_firewall(network)
     watched = network.watch()
@@ -453,6 +464,7 @@ def test_a_firewall_that_has_forgotten_the_connection_passes_no_notice(network: 
     assert watched.is_quiet()
 
 
+@pytest.mark.costly
 def test_a_notice_that_is_dropped_is_retransmitted(network: Network):
     watched = network.watch()
     network.router.filter("forward", "drop")

@@ -67,6 +67,7 @@ def test_switch_interval_set_by_the_app_is_kept():
     assert sys.getswitchinterval() == pytest.approx(0.002)
 
 
+@pytest.mark.costly
 @on_a_loop
 async def test_a_node_leaves_the_garbage_collector_alone():
     """An object that survives one full collection, like that of a request in progress, is freed by the next."""

@@ -310,6 +310,7 @@ def test_callbacks_that_finish_together_wake_the_loop_once(unlocked):
     asyncio.run(scenario())
 
 
+@pytest.mark.costly
 def test_no_wakeup_is_lost_on_successive_loops():
     callback = CallbackThreads(8).as_async(lambda message: message.data, "on_message")
 

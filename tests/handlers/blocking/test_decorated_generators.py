@@ -67,6 +67,7 @@ async def test_connect_hook_encloses_the_connection(cluster, kind, times):
     assert (server.accepted, events) == (["secret"], ["open", "closed"])
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("proxy", [Proxy, AsyncProxy])
 @pytest.mark.parametrize("site", ["on_message", "on_request", "on_assigned", "on_attempt", "handler"])
 @pytest.mark.plants_bug

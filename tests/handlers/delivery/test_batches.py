@@ -111,6 +111,7 @@ async def test_binary_and_text_messages_keep_their_types(cluster, options):
     assert feed.handled == ["a", b"b", b"\xff", "c"]
 
 
+@pytest.mark.sampled(every=3)
 @each_feed
 @with_cluster
 async def test_batch_is_what_already_waits(cluster, options):
@@ -127,6 +128,7 @@ async def test_batch_is_what_already_waits(cluster, options):
     assert (feed.checkpoints, feed.handle.hold.last_checkpoint, await feed.backlog()) == ([None, 0, 8], 11, 0)
 
 
+@pytest.mark.sampled(every=3)
 @each_feed
 @with_cluster
 async def test_running_batch_takes_no_room_in_the_default_queue(cluster, options):
@@ -150,6 +152,7 @@ async def test_queue_overflows_behind_a_batch(cluster, kind):
     assert feed.drm._built_in.counts.overflowed_messages == 9
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("options", [{}, SOCKETS["picows"], STREAMS["stream"]], ids=str)
 @with_cluster
 async def test_read_ahead_limits_a_huge_batch(cluster, options):
@@ -176,6 +179,7 @@ async def test_long_backlog_is_read_during_each_call_so_batches_stay_full(cluste
     assert feed.sizes == [1] + [1000] * 10
 
 
+@pytest.mark.sampled(every=3)
 @each_socket
 @with_cluster
 async def test_queued_text_ping_holds_back_no_message(cluster, options):
@@ -210,6 +214,7 @@ async def test_intercepted_message_is_not_in_a_batch(cluster):
     assert feed.started == [[0, 1]]
 
 
+@pytest.mark.sampled(every=3)
 @each_socket
 @with_cluster
 async def test_invalid_frame_ends_the_connection_after_the_messages_before_it(cluster, options):
@@ -303,6 +308,7 @@ async def test_errors_halve_the_size_and_successes_double_it(cluster, kind):
     assert (row["messages"], feed.drm.resource("r")["state"]) == (24, "open")
 
 
+@pytest.mark.costly
 @with_cluster
 async def test_batch_that_is_too_large_for_a_timeout_is_stored(cluster):
     feed = await start(cluster)
@@ -314,6 +320,7 @@ async def test_batch_that_is_too_large_for_a_timeout_is_stored(cluster):
     assert feed.handled == [*range(16)]
 
 
+@pytest.mark.sampled(every=3)
 @each_feed
 @with_cluster
 async def test_permanent_skips_only_the_bad_messages_and_without_backoff(cluster, options):
@@ -352,6 +359,7 @@ async def test_lease_is_checked_before_each_call(cluster, monkeypatch, error):
 # --- closing ---------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.sampled(every=5)
 @each_feed
 @with_cluster
 async def test_stop_delivers_batches_until_its_deadline_and_counts_the_rest(cluster, options):
@@ -364,6 +372,7 @@ async def test_stop_delivers_batches_until_its_deadline_and_counts_the_rest(clus
     assert (feed.handled, feed.dropped) == ([*range(12)], 7)
 
 
+@pytest.mark.sampled(every=11)
 @pytest.mark.parametrize("work", [fail, lambda messages: asyncio.sleep(60)], ids=["failing", "slow"])
 @each_feed
 @with_cluster
@@ -389,6 +398,7 @@ async def test_keepalives_in_the_batch_of_a_stream_are_not_lost_messages(cluster
     assert feed.dropped == 2
 
 
+@pytest.mark.costly
 @each_kind
 @with_cluster
 async def test_next_holder_resumes_after_the_running_batch(cluster, kind):
@@ -404,6 +414,7 @@ async def test_next_holder_resumes_after_the_running_batch(cluster, kind):
     assert (feed.sizes, feed.checkpoints, feed.dropped) == ([8, 8, 1], [None, 7, 15], 0)
 
 
+@pytest.mark.sampled(every=11)
 @pytest.mark.parametrize(("raises", "handled", "dropped"), [(False, 12, 0), (True, 0, 12)])
 @each_feed
 @with_cluster

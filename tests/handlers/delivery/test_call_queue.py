@@ -16,6 +16,7 @@ LIMITS = "pydrm.handlers.delivery.call_queue"
 # --- without redelivered ---------------------------------------------------------------------------------------------
 
 
+@pytest.mark.costly
 @with_app
 async def test_at_most_1000_calls_wait_for_a_slow_callback(app, caplog):
     app.is_down = True
@@ -29,6 +30,7 @@ async def test_at_most_1000_calls_wait_for_a_slow_callback(app, caplog):
     assert events(caplog).count("message.overflow") == 1
 
 
+@pytest.mark.costly
 @with_app
 async def test_waiting_for_a_turn_loses_nothing(app):
     app.act = lambda message: app.clock.advance(0.0005)
@@ -89,6 +91,7 @@ async def test_cancelled_callback_does_not_hold_back_redelivered_messages(app):
 # --- a backlog of redelivered messages -------------------------------------------------------------------------------
 
 
+@pytest.mark.costly
 @with_app
 async def test_redelivered_backlog_waits_through_an_outage(app, caplog):
     app.is_down = True
@@ -102,6 +105,7 @@ async def test_redelivered_backlog_waits_through_an_outage(app, caplog):
     assert "message.overflow" not in events(caplog)
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("trouble", ["fails", "is slow", "hangs"])
 @with_app
 async def test_flooded_handler_closes_before_any_call_raises(app, trouble, monkeypatch, caplog):
@@ -137,6 +141,7 @@ async def test_flooded_sdk_that_waits_for_its_calls_still_closes(app, monkeypatc
     assert (app.logouts, len(app.runs), events(caplog)) == (1, 2, ["message.overflow"])
 
 
+@pytest.mark.costly
 @with_app
 async def test_server_without_a_window_uses_bounded_memory_and_loses_nothing(app, monkeypatch):
     tasks = set()
@@ -232,6 +237,7 @@ async def test_call_that_arrives_later_does_not_overtake_a_cancelled_one(app, li
     assert (app.saved, app.cancelled, len(app.runs)) == ([], [1, 2], 2)
 
 
+@pytest.mark.sampled(every=7)
 @each_timeout
 @pytest.mark.parametrize("blocking", [False, True])
 @pytest.mark.parametrize(("attempts", "saved"), [(1, [1, 3]), (99, [1, 2, 3])], ids=["skips", "retries"])

@@ -82,6 +82,7 @@ def in_cents(*prices):
 # --- retries ---------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.sampled(every=11)
 @each_style
 @each_size
 @pytest.mark.parametrize("options", FEEDS.values(), ids=FEEDS)
@@ -162,6 +163,7 @@ async def test_deliverer_passes_the_handlers_own_object(app):
 # --- checkpoints -----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.sampled(every=11)
 @each_kind
 @pytest.mark.parametrize("options", [{"on_error": "skip"}, {}, {"batch": 8}], ids=["skip", "retry", "batch"])
 @pytest.mark.parametrize(
@@ -224,6 +226,7 @@ async def poll(cluster, *, is_plain=False, **callbacks):
     await asyncio.sleep(10)
 
 
+@pytest.mark.sampled(every=5)
 @each_style
 @pytest.mark.parametrize("field", ["on_response", "on_change", "next_request"])
 @with_cluster

@@ -51,6 +51,7 @@ async def move(cluster, *, callback_s, backlog=0, every_s=999, redelivered=False
     return before, len(saved)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("blocks", [False, True])
 @with_cluster
 async def test_backlog_that_is_left_in_the_sdk_is_logged(cluster, blocks):
@@ -61,6 +62,7 @@ async def test_backlog_that_is_left_in_the_sdk_is_logged(cluster, blocks):
     assert "may be lost" in warning
 
 
+@pytest.mark.costly
 @with_cluster
 async def test_backlog_behind_a_hung_callback_is_logged(cluster):
     await move(cluster, callback_s=999, backlog=1000)
@@ -68,6 +70,7 @@ async def test_backlog_behind_a_hung_callback_is_logged(cluster):
     assert "at least 1" in cluster.logged("callback.abandoned")[-1]
 
 
+@pytest.mark.costly
 @with_cluster
 async def test_short_backlog_is_delivered(cluster):
     _, handled = await move(cluster, callback_s=0.01, backlog=80)
@@ -75,6 +78,7 @@ async def test_short_backlog_is_delivered(cluster):
     assert (handled, cluster.logged("callback.abandoned")) == (80, [])
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(("callback_s", "every_s"), [(0.001, 0.002), (0.08, 0.1), (1.5, 999), (0.01, 999)])
 @with_cluster
 async def test_handler_that_keeps_up_moves_at_once_and_logs_no_loss(cluster, callback_s, every_s):

@@ -66,6 +66,7 @@ def losses(caplog):
     return [message for message in caplog.messages if "undelivered" in message]
 
 
+@pytest.mark.costly
 @each_feed
 @each_callback
 @with_cluster
@@ -83,6 +84,7 @@ async def test_unread_backlog_is_delivered(cluster, caplog, kind, options, callb
     assert feed.connections[0].is_closing()
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize(("kind", "options"), [*FEEDS.values(), ("redis_pubsub", {})], ids=[*FEEDS, "redis"])
 @with_cluster
 async def test_messages_in_the_socket_are_delivered_although_reading_never_paused(
@@ -126,6 +128,7 @@ async def test_loss_of_unread_data_is_logged_as_a_lower_bound(cluster, caplog, k
     assert 0 < feed.dropped < COUNT - len(feed.handled)
 
 
+@pytest.mark.costly
 @with_cluster
 async def test_connection_that_breaks_while_it_catches_up_logs_a_loss(cluster, caplog):
     """Its queue is delivered, so only the unread data is lost."""
@@ -145,6 +148,7 @@ async def test_connection_that_breaks_while_it_catches_up_logs_a_loss(cluster, c
     assert (feed.dropped, len(losses(caplog))) == (0, 1)
 
 
+@pytest.mark.costly
 @each_feed
 @pytest.mark.parametrize(("callback", "work_s"), [("retry", 0), ("batches", 0.02)])
 @with_cluster
@@ -171,6 +175,7 @@ async def test_feed_that_has_caught_up_moves_at_once_and_logs_no_loss(cluster, c
     assert len(feed.handled) - len(set(feed.handled)) < 400
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(("count", "is_in_time"), [(100, True), (1000, False)])
 @with_cluster
 async def test_redis_channel_whose_connection_is_behind(cluster, caplog, monkeypatch, count, is_in_time):

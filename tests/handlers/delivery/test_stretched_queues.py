@@ -41,6 +41,7 @@ async def run_feed(cluster, kind, queue, awaits_s, *, together=1, burst=180, eve
     return node, lags
 
 
+@pytest.mark.costly
 @each_kind
 @pytest.mark.parametrize(("queue", "await_s"), [(1, 0.1), (10, 0.022), (100, 0.1)])
 @with_cluster
@@ -50,6 +51,7 @@ async def test_slow_callback_gets_fresh_messages_again_after_a_neighbours_burst(
     assert max(lags[-20:]) <= queue
 
 
+@pytest.mark.costly
 @each_kind
 @pytest.mark.parametrize("queue", [16, 100])
 @with_cluster
@@ -60,6 +62,7 @@ async def test_repeated_bursts_do_not_add_up(cluster, kind, queue):
     assert max(lags[-30:]) <= queue + 11 + 5
 
 
+@pytest.mark.costly
 @with_cluster
 async def test_slow_callback_still_disconnects_after_a_neighbours_burst(cluster):
     node, _ = await run_feed(cluster, "websocket", 16, [0.025], when_full="disconnect")
@@ -67,6 +70,7 @@ async def test_slow_callback_still_disconnects_after_a_neighbours_burst(cluster)
     assert node.connections[0].is_closing()
 
 
+@pytest.mark.sampled(every=12)
 @each_kind
 @pytest.mark.parametrize(
     ("queue", "awaits_s", "feed"),

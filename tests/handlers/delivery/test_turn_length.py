@@ -68,6 +68,7 @@ async def saturate(clock, iterations_s, total_s):
         await asyncio.sleep(0)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("iterations_s", [[0.125], [0.06], [0.25, 0, 0], [0.6, 0, 0, 0, 0, 0]], ids=str)
 @pytest.mark.parametrize("feeds", [1, 50])
 @with_cluster
@@ -88,6 +89,7 @@ async def test_turns_are_short_again_once_the_app_is_idle(cluster):
     assert await callbacks.most_calls_in_a_pause(1000) <= CALLS_MAX
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("callback", ["compute", "compute_around_a_query", "spawn"])
 @with_cluster
 async def test_callbacks_own_work_is_not_mistaken_for_a_busy_app(cluster, callback):
@@ -96,6 +98,7 @@ async def test_callbacks_own_work_is_not_mistaken_for_a_busy_app(cluster, callba
     assert await callbacks.most_calls_in_a_pause(480) <= CALLS_MAX
 
 
+@pytest.mark.costly
 @with_cluster
 async def test_spawned_work_does_not_keep_lengthening_the_turns(cluster):
     """Two of the longest turns would have 60 calls."""
@@ -104,6 +107,7 @@ async def test_spawned_work_does_not_keep_lengthening_the_turns(cluster):
     assert await callbacks.most_calls_in_a_pause(2000) < 35
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("at", [2, 3, 4, 20])
 @with_cluster
 async def test_garbage_collection_lengthens_no_turn(cluster, at):

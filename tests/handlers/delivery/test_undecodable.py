@@ -35,6 +35,7 @@ async def respond(request: web.Request) -> web.StreamResponse:
     return connection
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("kind", ["websocket", "http_stream", "redis_pubsub", "redis_stream"])
 def test_invalid_messages_are_counted_and_logged_once(
     kind: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
@@ -88,6 +89,7 @@ class SlowToSkip(BusyNode):
             self.handled += [message.data for message in messages]
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize(
     ("kind", "fields"),
     [
@@ -121,6 +123,7 @@ async def test_pause_during_their_turns_counts_each_message_once(cluster, callba
     assert 0 < node.dropped < node.lost == 500
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("kind", ["websocket", "http_stream", "redis_pubsub"])
 @with_cluster
 async def test_new_connections_repeat_the_warning_once_per_interval(cluster, kind, monkeypatch):
@@ -137,6 +140,7 @@ async def test_new_connections_repeat_the_warning_once_per_interval(cluster, kin
     assert feed.drm.status()["messages"]["undecodable_messages"] == 4
 
 
+@pytest.mark.costly
 @with_cluster
 async def test_each_stream_that_ends_after_an_invalid_event_warns_once_and_keeps_its_pace(cluster):
     async def serve(request):

@@ -168,6 +168,7 @@ def test_proxy_outage_does_not_affect_direct_connections() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_private_ca_is_trusted_by_the_resource_that_names_it(kind: str, tmp_path: Path) -> None:
     async def scenario() -> None:

@@ -56,6 +56,7 @@ def slips(field: str) -> Iterator[str]:
         yield before + after[:1] + character + after[1:]
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize("kind", REQUIRED)
 def test_ordinary_words_are_accepted_without_a_warning(kind: Any, caplog: pytest.LogCaptureFixture) -> None:
     builder, values = ResourceManager(cluster="c", node="a")._builder, dict.fromkeys(WORDS.split(), "ann")
@@ -68,6 +69,7 @@ def test_ordinary_words_are_accepted_without_a_warning(kind: Any, caplog: pytest
     assert caplog.text == ""
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize("kind", REQUIRED)
 def test_a_slip_of_one_character_is_a_typo_if_it_resembles_the_field(kind: Any) -> None:
     """A name that doesn't resemble it, such as `ulr`, has always been accepted, and so must remain."""

@@ -34,6 +34,7 @@ async def test_proxy_is_asked_to_revalidate_unless_the_definition_allows_caching
     assert seen == revalidated | {"/own": ["max-age=300"], "/post": [], "/direct": []}
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(("status", "origin"), [(407, "unknown"), (401, "third_party")])
 @with_cluster
 async def test_customer_is_not_blamed_if_the_proxy_rejects_its_password(cluster, status, origin):

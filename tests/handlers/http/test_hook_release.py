@@ -52,6 +52,7 @@ class App:
         return "{state}: {detail}".format(**self.drm.resources()[0])
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("kind", KINDS)
 def test_pause_waits_for_the_hook_and_leaves_the_attempt_to_the_next_holder(kind: str) -> None:
     async def scenario() -> None:

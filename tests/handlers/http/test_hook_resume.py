@@ -103,6 +103,7 @@ class App:
         await until(lambda: len(self.stored) >= 5)
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize("where", ["on_assigned", "before each attempt"])
 @pytest.mark.parametrize("kind", HTTP_KINDS)
 def test_position_from_a_hook_overrides_the_checkpoint(kind: str, where: str) -> None:
@@ -154,6 +155,7 @@ def test_resume_from_rejects_kinds_without_a_position(kind: str) -> None:
         RecordedHold(Resource("r", kind=kind)).resume_from(None)
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize("resets", [True, False])
 @pytest.mark.parametrize("kind", HTTP_KINDS)
 def test_hook_may_reset_an_expired_position(kind: str, resets: bool) -> None:
@@ -177,6 +179,7 @@ def test_hook_may_reset_an_expired_position(kind: str, resets: bool) -> None:
     asyncio.run(scenario())
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("kind", [*HTTP_KINDS, "webhook", "closed"])
 def test_hook_learns_why_the_last_attempt_failed(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("pydrm.handlers.webhook.judge.delay_s", lambda *_: 0.01)

@@ -25,6 +25,7 @@ async def add(drm, kind, url):
     await drm.publish("orders", 1)
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize("kind", [*KINDS, "http_stream"])
 def test_budgets_resume_ends_the_wait_of_the_rejected_resource(kind):
     times = []

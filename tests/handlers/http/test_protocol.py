@@ -96,6 +96,7 @@ EXCESSIVE = {
 }
 
 
+@pytest.mark.sampled(every=7)
 @pytest.mark.parametrize("parts", EXCESSIVE.values(), ids=EXCESSIVE)
 def test_excessive_metadata_fails_the_request(parts, run_scenario):
     async def scenario():
@@ -169,6 +170,7 @@ def test_compressed_stream_is_returned_in_small_parts(run_scenario):
 
 
 # If br or zstd is requested, aiohttp decodes gzip too, so that case needs no other package.
+@pytest.mark.sampled(every=7)
 @pytest.mark.parametrize("coding", ["gzip", *(pytest.param(one, marks=pytest.mark.slow) for one in ("br", "zstd"))])
 @pytest.mark.parametrize("framing", ["length", "chunks", "truncated", "close"])
 @pytest.mark.parametrize("has_tls", [pytest.param(False, marks=pytest.mark.slow), True])

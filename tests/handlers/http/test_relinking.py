@@ -15,6 +15,7 @@ KINDS = {
 }
 
 
+@pytest.mark.sampled(every=7)
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize(
     ("error", "call", "is_cleared"),

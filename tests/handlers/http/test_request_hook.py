@@ -172,6 +172,7 @@ def test_a_poll_whose_hook_fails_is_retried_before_its_interval_has_passed():
     run(scenario)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("error", [OSError("the database is down"), Temporary("busy", delay=0.01)])
 def test_a_failing_hook_does_not_use_up_the_attempts_of_a_webhook(error: Exception, monkeypatch: pytest.MonkeyPatch):
     """After ten failed attempts, the delivery would be a dead letter."""

@@ -46,6 +46,7 @@ async def hang(request):
     return web.Response()
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("has_budget", [False, True])
 def test_fan_out_starts_a_few_requests_at_a_time_although_all_hang(starts, has_budget):
     async def scenario(drm, url):
@@ -62,6 +63,7 @@ def test_fan_out_starts_a_few_requests_at_a_time_although_all_hang(starts, has_b
     run(scenario, hang)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(("closes", "pause_s"), [(False, 0.5), (True, 0.5), (False, 5)])
 def test_only_requests_that_probably_need_no_handshake_start_in_larger_groups(starts, closes, pause_s):
     async def respond(request):
@@ -85,6 +87,7 @@ def test_only_requests_that_probably_need_no_handshake_start_in_larger_groups(st
     run(scenario, respond)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("interval", [4, 600])
 def test_polls_that_fall_due_together_start_a_few_at_a_time(starts, interval):
     """The longer interval has claims, whose commit spreads the polls."""
@@ -105,6 +108,7 @@ def test_polls_that_fall_due_together_start_a_few_at_a_time(starts, interval):
     run(scenario, respond)
 
 
+@pytest.mark.costly
 def test_cooldown_stops_the_deliveries_that_wait_for_their_turn(monkeypatch):
     """They use up no attempt."""
     monkeypatch.setattr("pydrm.handlers.http.starts.STARTS_MAX", 1)

@@ -39,6 +39,7 @@ async def start(cluster):
     return server, await cluster.start_node(lambda drm: None), f"http://{await cluster.serve_http(server.respond)}"
 
 
+@pytest.mark.costly
 @with_cluster
 async def test_poll_retries_as_after_a_server_error(cluster):
     server, drm, url = await start(cluster)
@@ -53,6 +54,7 @@ async def test_poll_retries_as_after_a_server_error(cluster):
     assert {row["state"] for row in drm.resources()} == {"open"}
 
 
+@pytest.mark.costly
 @with_cluster
 async def test_next_holder_keeps_the_wait_until_the_host_recovers(cluster):
     server, drm, url = await start(cluster)
@@ -68,6 +70,7 @@ async def test_next_holder_keeps_the_wait_until_the_host_recovers(cluster):
     assert (drm.resource("r")["state"], server.attempts["large"]) == ("open", attempts + 1)
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("name", ["loop", "head"])
 @pytest.mark.parametrize(("kind", "fields"), [(HttpStream, {}), (HttpSource, {"poll": 3600, "follow_redirects": True})])
 @with_cluster
@@ -81,6 +84,7 @@ async def test_stream_and_source_retry_with_backoff_and_blame_the_server(cluster
     assert drm.resource("r")["origin"] == "third_party"
 
 
+@pytest.mark.costly
 @with_cluster
 async def test_redirect_to_a_forbidden_address_is_retried_as_after_a_server_error(cluster, monkeypatch):
     paths = []

@@ -50,6 +50,7 @@ class Feed:
         await drm.add(HttpPoll("r", url=url, **FEED | fields))
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(
     ("callback", "error", "on_error"),
     [
@@ -151,6 +152,7 @@ def waits(status, headers, seconds, *, body=b"{}", error=None, **fields):
     return [later - earlier for earlier, later in pairwise(times)], statuses
 
 
+@pytest.mark.sampled(every=7)
 @pytest.mark.parametrize(
     ("status", "headers", "fields", "wait_s"),
     [
@@ -183,6 +185,7 @@ def test_default_limit_of_a_delay_is_lower_for_a_success(status, wait_s, monkeyp
     assert found == [pytest.approx(wait_s, rel=0.1)]
 
 
+@pytest.mark.costly
 def test_ambiguous_delay_of_an_accepted_status_doubles(monkeypatch):
     monkeypatch.setattr("pydrm.handlers.http.rejection.DOUBTFUL_S", 10.0)
 
@@ -232,6 +235,7 @@ PAGES = {
 }
 
 
+@pytest.mark.sampled(every=11)
 @pytest.mark.parametrize("page", PAGES)
 @pytest.mark.parametrize("kind", ["poll", "accepting poll", "source"])
 def test_unreadable_error_page_keeps_its_status_and_delay(kind, page):

@@ -20,6 +20,7 @@ async def serve(request):
     return web.json_response({"price": 1, "padding": "x" * LARGE_BYTES})
 
 
+@pytest.mark.costly
 @with_cluster
 async def test_bodies_that_arrive_together_are_decoded_in_turns(cluster, monkeypatch):
     async def serve_together(request):

@@ -9,6 +9,7 @@ from pydrm import HttpPoll
 from tests.real_kinds.cluster import with_cluster
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize(
     ("fields", "start", "waits"),
     [

@@ -32,6 +32,7 @@ def test_poll_spacing_is_within_ten_percent_of_the_interval(id: str, interval_s:
     assert due_s - polled_s == pytest.approx(interval_s, rel=SLEW * 1.01, abs=1e-5)
 
 
+@pytest.mark.slow
 @given(st.text(min_size=1, max_size=20), st.floats(0.1, 86_400), st.floats(0, 86_400))
 def test_a_poller_that_was_late_is_back_at_its_phase_after_ten_polls(id: str, interval_s: float, late_s: float) -> None:
     """So two nodes that never exchanged a message compute the same phase."""
@@ -43,6 +44,7 @@ def test_a_poller_that_was_late_is_back_at_its_phase_after_ten_polls(id: str, in
     assert apart == pytest.approx(round(apart), abs=1e-4)
 
 
+@pytest.mark.slow
 @given(st.text(min_size=1, max_size=20), st.floats(0.1, 86_400), st.floats(0, 86_400))
 def test_a_poller_that_is_at_its_phase_stays_there(id: str, interval_s: float, later_s: float) -> None:
     at_s = phase_after_s(id, interval_s, WALL_S + later_s)
@@ -51,6 +53,7 @@ def test_a_poller_that_is_at_its_phase_stays_there(id: str, interval_s: float, l
     assert next_due_s(id, interval_s, at_s) == pytest.approx(at_s + interval_s, abs=1e-5)
 
 
+@pytest.mark.slow
 @given(st.text(min_size=1, max_size=20), st.floats(0.1, 86_400), st.floats(0, 86_400), st.integers(0, 40))
 def test_all_due_times_follow_from_one(id: str, interval_s: float, later_s: float, polls: int) -> None:
     """The times are exact, so a node's watermark shows which polls have happened."""

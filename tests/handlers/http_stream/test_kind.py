@@ -222,6 +222,7 @@ async def test_an_id_that_cannot_be_sent_back_is_not_saved(id: bytes, caplog: py
     assert "cannot be saved" in caplog.text
 
 
+@pytest.mark.costly
 @in_loop
 async def test_a_compressed_stream_is_delivered_as_it_arrives_and_max_size_stops_a_bomb() -> None:
     packer = zlib.compressobj(wbits=31)

@@ -36,6 +36,7 @@ PROXIED = [
 ]
 
 
+@pytest.mark.sampled(every=7)
 @pytest.mark.parametrize("case", KNOWN + PROXIED + SEEDED)
 def test_everything_before_the_close_is_delivered(
     case: Case, run_scenario: RunScenario, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -101,6 +101,7 @@ def party(tmp_path):
     return SelfSigned(tmp_path / "party")
 
 
+@pytest.mark.costly
 @if_checked
 @pytest.mark.parametrize("layers", [1, 2])
 def test_interleaved_connections_with_paused_readers_get_their_own_bytes(party, layers):

@@ -78,6 +78,7 @@ def test_backlog_is_unknown_without_a_connection(tmp_path):
     run_scenario(tmp_path, scenario)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("batch", [{}, {"batch": 4}], ids=["single", "batch"])
 def test_node_exports_its_largest_backlog(batch, tmp_path):
     async def scenario(server, writer, inbox):

@@ -60,6 +60,7 @@ def url_of(server: Server) -> str:
     return f"redis://127.0.0.1:{server.port}"
 
 
+@pytest.mark.costly
 def test_both_kinds_follow_a_failover_through_guarded_sockets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     guarded: list[socket.socket] = []
     unguarded: list[Any] = []
@@ -137,6 +138,7 @@ def test_a_former_primary_that_still_replies_is_left(tmp_path: Path, monkeypatch
         asyncio.run(scenario(old, new, sentinel, one.port, b.port))
 
 
+@pytest.mark.costly
 def test_a_node_checks_a_sentinel_group_once_for_all_its_resources(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -189,6 +191,7 @@ def test_an_unknown_service_is_named_in_the_detail(tmp_path: Path) -> None:
         asyncio.run(scenario(sentinel.port))
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("in_url", [False, True])
 def test_a_private_ca_and_a_client_certificate(in_url: bool, tmp_path: Path) -> None:
     own, client = SelfSigned(tmp_path / "own").certificate, SelfSigned(tmp_path / "client").certificate
@@ -276,6 +279,7 @@ def test_a_position_that_is_kept_at_another_address_gets_one_warning(
     assert caplog.text.count("has changed; resuming the stream 'orders' after 5-0") == 1
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(("queue", "yields"), [(1000, 0), (1, 3)])
 def test_a_burst_reaches_a_fast_callback_beside_a_blocked_one(queue: int, yields: int, tmp_path: Path) -> None:
     async def scenario(url: str, writer: Redis) -> None:

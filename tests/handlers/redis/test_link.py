@@ -15,6 +15,7 @@ from tests.servers import redis_server
 from tests.waiting import PATIENCE_S, assert_cancellable
 
 
+@pytest.mark.costly
 def test_cancellation_during_the_handshake_is_not_lost(tmp_path: Path) -> None:
     async def listen(port: int) -> None:
         hold: Any = Mock()

@@ -140,6 +140,7 @@ def test_server_kill_is_shown_and_all_resubscribe_after_the_restart(tmp_path: Pa
     run_scenario(tmp_path, scenario)
 
 
+@pytest.mark.costly
 def test_all_resources_reconnect_with_the_first(tmp_path: Path) -> None:
     """None waits for its own backoff, which grows during the outage."""
 
@@ -157,6 +158,7 @@ def test_all_resources_reconnect_with_the_first(tmp_path: Path) -> None:
     run_scenario(tmp_path, scenario)
 
 
+@pytest.mark.costly
 def test_quarantined_resources_reconnect_with_the_first(tmp_path: Path) -> None:
     """However long their quarantine would last."""
 

@@ -21,6 +21,7 @@ from tests.sources.build import detail, manager, state
 from tests.waiting import until
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("acl", ["+@all", "-@dangerous"])
 @pytest.mark.parametrize("is_paused", [False, True])
 def test_failover_skips_no_entry_of_the_new_primary(

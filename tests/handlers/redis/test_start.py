@@ -64,6 +64,7 @@ def test_only_entries_after_the_start_are_delivered(next_checks, tmp_path, caplo
     run_scenario(tmp_path, scenario)
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize("change", ["none", "start", "primary"])
 def test_next_holder_waits_for_the_same_start(change, next_checks, tmp_path, caplog, monkeypatch):
     """An app that computes "an hour ago" has another `start` after each deploy."""
@@ -106,6 +107,7 @@ def test_stream_that_is_created_during_a_move_has_lost_nothing(next_checks, tmp_
     run_scenario(tmp_path, scenario)
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize(("before", "after", "expected"), [([2], [6], [6, 1]), ([2], [5], [1]), ([5], [], [1])])
 def test_replacement_is_noticed_once_the_start_was_reached(before, after, expected, next_checks, tmp_path, caplog):
     async def scenario(server, writer, inbox):

@@ -24,6 +24,7 @@ async def finish(held, writer, inbox, last):
     await held.release()
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize("checks_after", [[1], [11], [1, 11]])
 @pytest.mark.parametrize("start", ["$", "0"])
 def test_trim_during_a_callback_is_reported_once(start, checks_after, tmp_path, caplog):
@@ -99,6 +100,7 @@ def test_only_one_of_several_holders_reports_a_trim(checks_after, tmp_path, capl
     run_scenario(tmp_path, scenario)
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize("has_counts", [True, False], ids=["Redis 7", "Redis 6"])
 @pytest.mark.parametrize("start", ["$", "0", "1-1"])
 def test_callback_that_deletes_its_entries_causes_no_warning(start, has_counts, tmp_path, caplog, monkeypatch):

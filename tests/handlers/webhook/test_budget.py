@@ -39,6 +39,7 @@ def due(drm: ResourceManager, id: str) -> list[DeliveryState]:
     return [delivery.state for delivery in drm._running().engine.state.event_store.of(id)]
 
 
+@pytest.mark.costly
 def test_webhooks_of_a_group_share_its_rate():
     """One is sent immediately, then one every 50 ms."""
 

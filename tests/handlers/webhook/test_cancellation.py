@@ -63,6 +63,7 @@ async def test_cancelled_request_is_a_dead_letter_with_at_most_once(cluster):
     assert len(await drm.webhooks.failed()) == 1
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("delivery", ["at_least_once", "at_most_once"])
 @with_cluster
 async def test_delivery_that_is_cancelled_before_its_request_is_queued_again(cluster, delivery):

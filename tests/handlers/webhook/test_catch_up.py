@@ -39,6 +39,7 @@ async def publish(drm, *ids):
         await asyncio.sleep(3)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("has_new_holder", [False, True])
 @pytest.mark.parametrize("status", [None, 404, 500, 502])
 def test_waiting_events_follow_the_first_success(status, has_new_holder):
@@ -60,6 +61,7 @@ def test_waiting_events_follow_the_first_success(status, has_new_holder):
     run(scenario, receiver.respond)
 
 
+@pytest.mark.costly
 def test_rejected_events_get_one_early_attempt_and_keep_their_schedule():
     receiver = Receiver(200)
 
@@ -76,6 +78,7 @@ def test_rejected_events_get_one_early_attempt_and_keep_their_schedule():
     run(scenario, receiver.respond)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("status", [None, 404, 429, 500, 502])
 def test_no_event_is_left_after_an_unsteady_recovery(status):
     """Every third event is rejected twice more."""
@@ -125,6 +128,7 @@ def test_event_whose_failure_is_being_committed_follows_a_concurrent_success(mon
     run(scenario, respond)
 
 
+@pytest.mark.costly
 @with_cluster
 async def test_new_holder_finishes_catching_up(cluster):
     """The last request of the previous holder succeeded, so its checkpoint shows no outage."""
@@ -144,6 +148,7 @@ async def test_new_holder_finishes_catching_up(cluster):
     assert deliveries(b) == []
 
 
+@pytest.mark.costly
 def test_quiet_webhook_keeps_its_schedule_after_a_failed_early_attempt():
     requests = []
 

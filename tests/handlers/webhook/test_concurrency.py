@@ -20,6 +20,7 @@ def hang(cluster, ids):
     )
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(("every_s", "hanging"), [(0.25, {"e1", "e5", "e9", "e13"}), (10.0, {"e0"})])
 def test_hanging_requests_do_not_hold_up_other_events(every_s, hanging):
     """Each event arrives before the next one is published, also while a hanging one is retried."""
@@ -35,6 +36,7 @@ def test_hanging_requests_do_not_hold_up_other_events(every_s, hanging):
         assert {one.event_id for one in attempts if one.outcome == "retry"} == hanging
 
 
+@pytest.mark.costly
 def test_receiver_that_never_responds_gets_one_request_at_a_time():
     cluster, attempts = started(timeout=3)
     with cluster:
@@ -48,6 +50,7 @@ def test_receiver_that_never_responds_gets_one_request_at_a_time():
         assert (max(in_flight[7:]), row(cluster)["state"]) == (1, "retrying")
 
 
+@pytest.mark.costly
 def test_success_shares_an_entry_with_the_next_claim():
     cluster, attempts = started(ordered=True)
     with cluster:
@@ -72,6 +75,7 @@ def late_results(monkeypatch):
     monkeypatch.setattr(DeliveryAccess, "settle", settle_late)
 
 
+@pytest.mark.costly
 @pytest.mark.usefixtures("late_results")
 def test_ordered_webhook_sends_only_after_the_previous_success_is_committed():
     """Otherwise a crash would repeat the previous event after this one."""
@@ -91,6 +95,7 @@ def test_ordered_webhook_sends_only_after_the_previous_success_is_committed():
         assert unfinished[1:] == [("e1", 3), ("e2", 2), ("e3", 1)]
 
 
+@pytest.mark.costly
 @pytest.mark.usefixtures("late_results")
 def test_at_most_once_claims_only_after_the_previous_success_is_committed():
     """A crash turns every claimed delivery into a dead letter."""
@@ -124,6 +129,7 @@ def test_delivery_that_a_cooldown_stops_after_its_claim_is_sent_later(monkeypatc
         assert cluster.receiver.arrived == {("hook", "e1"): 1}
 
 
+@pytest.mark.costly
 def test_time_without_a_waiting_delivery_does_not_count_as_failing():
     cluster, attempts = started(retry_schedule=[], disable_after=10)
     with cluster:
@@ -135,6 +141,7 @@ def test_time_without_a_waiting_delivery_does_not_count_as_failing():
         assert [one.pauses for one in attempts] == [False, False]
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("once", [False, True])
 def test_delivery_that_is_claimed_when_the_webhook_moves_is_left_to_the_next_holder(monkeypatch, once):
     async def turn(self, hold, *, reuses):

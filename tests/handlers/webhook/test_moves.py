@@ -8,6 +8,7 @@ from pydrm import Elsewhere, Reconnect, Temporary
 from tests.handlers.webhook.moves import move, row, started
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("ordered", [False, True])
 @pytest.mark.parametrize("once", [False, True])
 def test_release_finishes_requests_in_flight_and_starts_none(once, ordered):
@@ -45,6 +46,7 @@ def test_request_that_outlasts_the_release_is_repeated_at_once_if_allowed(once):
         assert len(cluster.nodes["a"].state.event_store.dead) == once
 
 
+@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize("once", [False, True])
 @pytest.mark.parametrize(("error", "moves"), [(Elsewhere("not here"), True), (Reconnect("again"), False)])
 def test_hook_asks_for_another_node_or_a_restart(error, moves, once):
@@ -118,6 +120,7 @@ def test_failure_keeps_its_start_and_origin_across_a_move():
         assert (before.fault.origin, after, failing()) == ("third_party", before, None)
 
 
+@pytest.mark.costly
 def test_release_waits_for_the_attempt_hook_but_not_for_an_idle_webhook():
     cluster, attempts = started(hook_takes_s=2.0)
     with cluster:
@@ -133,6 +136,7 @@ def test_release_waits_for_the_attempt_hook_but_not_for_an_idle_webhook():
         assert handle.hold._calls.label == ""
 
 
+@pytest.mark.costly
 def test_drop_is_logged_although_no_node_has_a_lease_when_it_is_committed(monkeypatch, caplog):
     monkeypatch.setattr("pydrm.core.state.records.events.EVENTS_MAX", 3)
     cluster, _ = started()

@@ -105,6 +105,7 @@ def test_burst_of_a_bad_topic_delays_no_other_topic():
     assert gateway.late(first=30) == []
 
 
+@pytest.mark.costly
 def test_bad_event_gets_a_single_early_attempt_once_the_pattern_is_clear():
     gateway = Gateway([2, 12])
 

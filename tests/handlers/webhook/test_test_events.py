@@ -48,6 +48,7 @@ def test_one_signed_request_is_sent_as_soon_as_the_webhook_is_added():
     run(scenario, receiver.respond)
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("code", [400, 410, 429, 503])
 def test_failure_changes_neither_the_queue_nor_the_status(code):
     receiver = Receiver(to_tests=(code, {}))
@@ -112,6 +113,7 @@ def test_tests_run_one_at_a_time_and_a_second_apart():
     run(scenario, receiver.respond)
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("named_to", ["a test", "an event", "another webhook"])
 def test_delay_that_the_receiver_named_is_honoured(named_to):
     limit = (429, {"Retry-After": "30"})

@@ -140,6 +140,7 @@ async def test_one_worker_recovers_from_a_burst_and_the_next_holder_remembers(cl
     assert (first, b.holds("hook"), await burst()) == ((40, 2), True, (40, 1))
 
 
+@pytest.mark.costly
 @with_cluster
 async def test_slow_hook_does_not_keep_the_window_small(cluster):
     async def get_token(request):

@@ -171,6 +171,7 @@ def raising(error):
     return function
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(
     "function",
     [

@@ -305,6 +305,7 @@ def test_ping_timeout_counts_while_a_reply_makes_no_progress(bytes_per_s: int, i
         clock.run(scenario())
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(("fragments", "size"), [(1000, 4096), (10_000, 100)])
 def test_fragmented_message_may_exceed_the_read_ahead_limit(fragments: int, size: int) -> None:
     has_pong = asyncio.Event()

@@ -582,6 +582,7 @@ def test_missing_callback_is_shown_for_a_resource_added_elsewhere() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.costly
 @pytest.mark.many_files
 def test_many_are_opened_and_released_at_once() -> None:
     async def scenario() -> None:

@@ -724,6 +724,7 @@ def test_nothing_is_sent_before_it_is_open_or_after_the_hold() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.costly
 def test_send_waits_until_the_kernel_has_accepted_all_data() -> None:
     """The third party does not read. Data that the system has not taken is not reported as sent."""
 

@@ -56,6 +56,7 @@ def test_configured_budgets_do_not_replace_those_that_the_app_has_set() -> None:
     asyncio.run(main())
 
 
+@pytest.mark.sampled(every=7)
 @pytest.mark.parametrize(
     "name", ["LOCALHOST", "localhost:26100", "ws://localhost:26100/feed", "localhost.", " localhost"]
 )

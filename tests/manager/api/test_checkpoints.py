@@ -92,6 +92,7 @@ async def test_value_that_would_be_ignored_changes_nothing(cluster, kind, values
     assert (drm.get_checkpoint("r"), drm.resource("r")["token"], messages) == (*before, [])
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize(
     ("kind", "value", "count"),
     [
@@ -113,6 +114,7 @@ async def test_messages_after_the_new_position_are_repeated(cluster, kind, value
     assert (len(messages), drm.resource("r")["state"]) == (count, "open")
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("kind", ["http_poll", "redis_stream"])
 @pytest.mark.parametrize("id", ["r", "copy"])
 @with_cluster
@@ -159,6 +161,7 @@ async def test_custom_kind_skips_only_the_stuck_message(cluster, remedy):
     assert stored == [1, 3, 4]
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("kind", ["redis_stream", "http_poll"])
 @with_cluster
 async def test_starting_node_catches_up_before_it_checks_a_value(cluster, kind):

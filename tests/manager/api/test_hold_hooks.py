@@ -44,6 +44,7 @@ class Diary:
             await asyncio.Event().wait()
 
 
+@pytest.mark.costly
 def test_in_a_deploy_each_resource_is_flushed_by_one_node_before_the_next_one_loads_it(tmp_path: Path) -> None:
     async def scenario() -> None:
         diary = Diary()

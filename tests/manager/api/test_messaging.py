@@ -28,6 +28,7 @@ async def rejection(drm: ResourceManager, id: str, data: str | bytes = "x", time
     return refused.value.reason
 
 
+@pytest.mark.costly
 def test_every_node_reaches_every_holder_including_workers(tmp_path: Path) -> None:
     """Workers are not linked with each other: a voter forwards the data."""
 
@@ -52,6 +53,7 @@ def test_every_node_reaches_every_holder_including_workers(tmp_path: Path) -> No
     run_scenario(scenario)
 
 
+@pytest.mark.costly
 def test_text_binary_and_large_messages_arrive_intact(tmp_path: Path) -> None:
     async def scenario() -> None:
         senders = Senders()
@@ -70,6 +72,7 @@ def test_text_binary_and_large_messages_arrive_intact(tmp_path: Path) -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.costly
 def test_json_values_reach_the_handler_as_text(tmp_path: Path) -> None:
     async def scenario() -> None:
         senders = Senders()
@@ -84,6 +87,7 @@ def test_json_values_reach_the_handler_as_text(tmp_path: Path) -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.costly
 def test_data_from_one_node_is_sent_in_order(tmp_path: Path) -> None:
     async def scenario() -> None:
         senders = Senders()
@@ -100,6 +104,7 @@ def test_data_from_one_node_is_sent_in_order(tmp_path: Path) -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.costly
 def test_rejection_has_a_reason_and_sends_nothing(tmp_path: Path) -> None:
     async def scenario() -> None:
         senders = Senders()
@@ -161,6 +166,7 @@ def unanswered(drm: ResourceManager) -> int:
     return len(replica.questions._outstanding)
 
 
+@pytest.mark.costly
 def test_every_request_to_send_is_answered(tmp_path: Path) -> None:
     """A node accepts a bounded number of requests, and an unanswered one would occupy a slot permanently."""
 
@@ -194,6 +200,7 @@ def test_every_request_to_send_is_answered(tmp_path: Path) -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.costly
 def test_a_websocket_sends_data_from_any_node(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with ThirdParty() as third_party, cluster(tmp_path, Senders()) as drms:

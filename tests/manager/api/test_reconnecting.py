@@ -29,6 +29,7 @@ async def rejection(drm: ResourceManager, id: str) -> str:
     return refused.value.reason
 
 
+@pytest.mark.costly
 def test_a_thousand_calls_on_every_node_replace_a_connection_once_under_the_same_token(tmp_path: Path) -> None:
     async def scenario() -> None:
         with Ports() as ports:

@@ -52,6 +52,7 @@ def voters(cluster: SimulatedCluster, name: str) -> list[str]:
     return manager.voters.names()
 
 
+@pytest.mark.slow
 def test_voter_is_removed_and_added_back(cluster: SimulatedCluster):
     assert ask(cluster, "a", lambda drm: drm.voters.remove("c")) == "done"
     assert voters(cluster, "b") == ["a", "b"]
@@ -61,12 +62,14 @@ def test_voter_is_removed_and_added_back(cluster: SimulatedCluster):
     assert cluster.verify() == []
 
 
+@pytest.mark.slow
 def test_adding_a_voter_again_changes_nothing(cluster: SimulatedCluster):
     """An app that got no answer may repeat the call."""
     assert ask(cluster, "a", lambda drm: drm.voters.add("c")) == "done"
     assert voters(cluster, "a") == ["a", "b", "c"]
 
 
+@pytest.mark.slow
 def test_adding_a_voter_that_has_lost_its_data_advises_a_replacement(cluster: SimulatedCluster):
     cluster.wipe("c")
     assert ask(cluster, "a", lambda drm: drm.voters.add("c")) == "done"  # as far as a knows, it is only down
@@ -79,6 +82,7 @@ def test_adding_a_voter_that_has_lost_its_data_advises_a_replacement(cluster: Si
     assert response.endswith("pydrm nodes replace c")
 
 
+@pytest.mark.slow
 def test_adding_a_replaced_voter_succeeds_on_a_node_that_has_not_met_it_again(cluster: SimulatedCluster):
     cluster.wipe("c")
     cluster.start("c")
@@ -89,6 +93,7 @@ def test_adding_a_replaced_voter_succeeds_on_a_node_that_has_not_met_it_again(cl
     assert ask(cluster, "w1", lambda drm: drm.voters.add("c")) == "done"
 
 
+@pytest.mark.slow
 def test_a_node_that_does_not_run_gets_no_vote(cluster: SimulatedCluster):
     """The error tells how to start it."""
     response = ask(cluster, "a", lambda drm: drm.voters.add("d"))
@@ -96,6 +101,7 @@ def test_a_node_that_does_not_run_gets_no_vote(cluster: SimulatedCluster):
     assert response.startswith("not-found: d is not connected to a: start it, with the same cluster")
 
 
+@pytest.mark.slow
 def test_a_worker_gets_no_vote(cluster: SimulatedCluster):
     """It may have no data directory, and would forget how it voted."""
     response = ask(cluster, "a", lambda drm: drm.voters.add("w1"))
@@ -103,12 +109,14 @@ def test_a_worker_gets_no_vote(cluster: SimulatedCluster):
     assert response.startswith("conflict: w1 is a worker")
 
 
+@pytest.mark.slow
 def test_a_node_without_a_vote_cannot_lose_one(cluster: SimulatedCluster):
     response = ask(cluster, "a", lambda drm: drm.voters.remove("w1"))
 
     assert response == "not-found: w1 is not a voter; the voters are a, b, c"
 
 
+@pytest.mark.slow
 def test_a_worker_that_has_left_is_forgotten_rather_than_removed(cluster: SimulatedCluster):
     cluster.kill("w1")
     cluster.run(5.0)
@@ -127,6 +135,7 @@ def test_last_voter_cannot_be_removed():
     assert response == "invalid: the cluster rejected the request: a is the last voter"
 
 
+@pytest.mark.slow
 def test_nothing_changes_without_quorum(cluster: SimulatedCluster):
     cluster.kill("b")
     cluster.kill("c")
@@ -171,6 +180,7 @@ def test_a_removal_without_quorum_is_not_committed_by_the_voter_that_returns(clu
     assert voters(cluster, "a") == ["a", "b", "c"]
 
 
+@pytest.mark.slow
 def test_the_error_after_a_committed_removal_says_that_it_is_done(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ):
@@ -202,6 +212,7 @@ def test_two_changes_at_the_same_time_both_take_effect(cluster: SimulatedCluster
     assert cluster.verify() == []
 
 
+@pytest.mark.slow
 def test_a_node_does_not_replace_its_own_vote(cluster: SimulatedCluster):
     """It is not linked with itself, so it could not give itself the new vote."""
     refused = ask(cluster, "b", lambda drm: drm.voters.replace("b", timeout=5))
@@ -222,6 +233,7 @@ def test_a_name_that_never_was_a_voter_is_not_replaced(cluster: SimulatedCluster
     assert refused.startswith(f"not-found: {name} never was a voter; the voters are a, b, c. ")
 
 
+@pytest.mark.slow
 def test_interrupted_replacement_resumes(cluster: SimulatedCluster):
     """The old vote is gone, and the node is not back yet."""
     cluster.kill("c")
@@ -232,6 +244,7 @@ def test_interrupted_replacement_resumes(cluster: SimulatedCluster):
     assert response.startswith("Unavailable: c was removed from the voters but not added again yet")
 
 
+@pytest.mark.slow
 def test_a_change_shows_on_the_node_that_made_it(cluster: SimulatedCluster):
     """Also on a follower, which applies it later than the leader."""
     seen = []
@@ -277,6 +290,7 @@ def followers(cluster: SimulatedCluster) -> list[str]:
     return sorted({*"abc"} - {leader(cluster)})
 
 
+@pytest.mark.slow
 def test_repeated_replacement_changes_nothing(cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture):
     before = revision(cluster)
     cluster.wipe("c")

@@ -138,6 +138,7 @@ def test_without_the_setting_a_deploy_only_adds_and_names_it(
     assert "set apply_on_deploy" in caplog.text
 
 
+@pytest.mark.costly
 def test_canary_waits_while_the_old_voters_are_blocked(cluster: SimulatedCluster) -> None:
     deploy(cluster, "abc", OLD)
     deploy(cluster, "c", NEW)
@@ -149,6 +150,7 @@ def test_canary_waits_while_the_old_voters_are_blocked(cluster: SimulatedCluster
     assert defined(cluster) == {*OLD, NEW[1]}
 
 
+@pytest.mark.costly
 def test_canary_waits_a_minute_for_old_non_voters(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("pydrm.manager.lifecycle.deploy.ABSENCE_S", 10.0)
     with SimulatedCluster(1, nodes=1, workers=2) as cluster:

@@ -78,6 +78,7 @@ def test_a_custom_kind_withdraws_the_notice_unless_the_setting_is_always(how: st
     assert ("the custom kind 'mqtt'" in notices.withdrawn) == (setting is True)
 
 
+@pytest.mark.costly
 @pytest.mark.skipif(sys.platform != "linux", reason="fast takeover needs Linux")
 @pytest.mark.parametrize("resets", [True, False])
 def test_data_that_is_queued_when_the_process_dies_is_discarded(resets: bool):

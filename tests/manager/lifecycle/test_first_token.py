@@ -54,6 +54,7 @@ def test_the_default_starts_with_small_tokens() -> None:
     assert asyncio.run(token_of_a_new_resource()) < 10
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(("before", "after"), [(None, "clock"), (5000, 100), (5000, 9000)])
 def test_an_existing_cluster_keeps_its_counter(tmp_path: Path, before: int | None, after: int | str) -> None:
     first = asyncio.run(token_of_a_new_resource("r", first_token=before, data_dir=tmp_path))
@@ -62,6 +63,7 @@ def test_an_existing_cluster_keeps_its_counter(tmp_path: Path, before: int | Non
     assert (before or 1) <= first < second < first + 20
 
 
+@pytest.mark.costly
 def test_resources_that_are_configured_or_added_during_the_start_get_high_tokens(tmp_path: Path) -> None:
     async def scenario(peers: dict[str, str]) -> list[int | None]:
         configured = [Resource("configured", kind="idle")]

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import threading
 
+import pytest
+
 from pydrm import Hold, Resource, ResourceManager
 from tests.virtual_time import VirtualHost, VirtualTime
 
@@ -28,6 +30,7 @@ def stop_with(hook, resources: int) -> ResourceManager:
         return clock.run(program(clock))
 
 
+@pytest.mark.costly
 def test_blocking_hook_runs_for_every_resource():
     saved = []
 

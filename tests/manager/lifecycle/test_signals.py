@@ -183,6 +183,7 @@ def test_signal_before_run_hands_over_and_exits(number: signal.Signals):
     assert signal.getsignal(number) is signal.SIG_DFL
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("is_nested", [False, True], ids=["one manager", "two managers"])
 @pytest.mark.parametrize(("number", "ending"), [(signal.SIGTERM, SystemExit), (signal.SIGINT, KeyboardInterrupt)])
 def test_signal_that_uvicorn_raises_again_does_not_interrupt_the_handover(number, ending, is_nested):
@@ -269,6 +270,7 @@ def test_app_signal_handler_is_not_replaced():
     assert events == ["the app's", "goes on", "handed over"]
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("runs", [True, False], ids=["run", "async with"])
 def test_a_signal_for_a_forked_child_ends_the_child_alone(*, runs: bool):
     """A process pool stops its workers this way. They share the event loop's signal wakeup sockets."""

@@ -115,6 +115,7 @@ READS = {
 }
 
 
+@pytest.mark.sampled(every=7)
 @pytest.mark.parametrize("name", READS)
 def test_view_is_unaffected_by_a_dead_node_that_comes_and_goes(name: str):
     built = timed_cluster(3)
@@ -133,6 +134,7 @@ def test_view_is_unaffected_by_a_dead_node_that_comes_and_goes(name: str):
     assert interleaved(lambda: read(state), write) == [expected] * 10
 
 
+@pytest.mark.costly
 def test_why_while_the_resource_is_removed():
     built = timed_cluster(3)
     describe(built, "a", "b", "c")

@@ -31,6 +31,7 @@ KINDS = {
 }
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("kind", KINDS)
 def test_refused_connection_is_the_fault_of_the_third_party(kind: str) -> None:
     scheme, fields = KINDS[kind]
@@ -64,6 +65,7 @@ def first_failure(kind, url, **options):
     return asyncio.run(scenario())
 
 
+@pytest.mark.sampled(every=11)
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("fault", ["has expired", "is for another host", "was not accepted"])
 def test_bad_certificate_is_the_fault_of_the_third_party_unless_its_issuer_is_unknown(kind, fault, tmp_path):
@@ -92,6 +94,7 @@ def test_bad_certificate_is_the_fault_of_the_third_party_unless_its_issuer_is_un
     assert failure == ("third_party" if is_trusted else "unknown", f"the server's certificate {fault}")
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("kind", KINDS)
 def test_missing_secret_is_the_fault_of_the_app(kind):
     secret = "{env:NOT_SET_ANYWHERE}"

@@ -65,6 +65,7 @@ def read_only(value):
     return context.run(visible, value)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("on_unfenced", ["token", pytest.param("exit", marks=pytest.mark.slow)])
 def test_error_is_shown_throughout_a_move(on_unfenced, caplog):
     app = App(on_unfenced)
@@ -88,6 +89,7 @@ def test_error_is_shown_throughout_a_move(on_unfenced, caplog):
     assert ("process exits" in logged["resource.close_slow"]) == (on_unfenced == "exit")
 
 
+@pytest.mark.costly
 def test_error_outlives_its_node_and_ends_with_the_failure():
     app = App()
     with failing(app) as cluster:

@@ -133,6 +133,7 @@ def test_an_unambiguous_file_is_read(format: str, text: str, entries: list[Any])
     assert read_list(text.encode(), format, ["data"]).entries == entries
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("format", "start", "piece", "end"),
     [("csv", "id", ",c#", "\n"), ("csv", "id,a\n", "#,{\n", ""), ("json", "[{", '"#": {},', '"0": 1}]')],

@@ -89,6 +89,7 @@ def converted(listed: list[Any]) -> SourceEntries:
     return entries
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize("format", WRITERS)
 @given(ENTRIES, PATHS, st.sampled_from(["utf-8", "utf-8-sig", "utf-16"]))
 @settings(max_examples=10)
@@ -100,6 +101,7 @@ def test_list_survives_a_round_trip(format: str, entries: Entries, path: tuple[s
     }
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize("format", WRITERS)
 @given(ENTRIES, PATHS, st.integers(0, 200), st.integers(0, 3), DAMAGE)
 @settings(max_examples=10)

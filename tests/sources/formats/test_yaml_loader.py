@@ -124,6 +124,7 @@ def test_source_logs_ids_that_keep_their_legacy_parsing(tmp_path: Path, caplog: 
     assert "quote the value to use it as written" in caplog.text
 
 
+@pytest.mark.costly
 def test_plain_list_fast_path_matches_the_general_loader() -> None:
     """A fast path reads lists without anchors and tags. It must give the same values, strings and errors."""
     yaml = pytest.importorskip("yaml")

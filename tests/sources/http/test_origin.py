@@ -100,6 +100,7 @@ def test_list_modified_this_second_is_fetched_unconditionally() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.costly
 @pytest.mark.usefixtures("always_conditional")
 def test_next_holder_reuses_the_validators(tmp_path: Path) -> None:
     """The validators are in the checkpoint, so after a restart the list is not sent again."""
@@ -278,6 +279,7 @@ def test_unreachable_source_shows_the_error_and_is_given_up_after_max_retry() ->
     run_scenario(scenario)
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize(
     ("content", "problem"),
     [
@@ -367,6 +369,7 @@ def test_list_can_be_fetched_with_post() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.costly
 def test_headers_are_sent_and_secrets_are_read_on_the_holder(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -584,6 +587,7 @@ def test_rate_limit_never_shortens_the_fetch_interval(rejection: str, max_retry:
     run_scenario(scenario)
 
 
+@pytest.mark.costly
 def test_a_list_that_needs_several_commands_is_held_and_removed_whole() -> None:
     """A command adds or removes 500 at most, so that it does not hold up others."""
 

@@ -57,6 +57,7 @@ RESPONSES = {
 }
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize("case", RESPONSES)
 @with_cluster
 async def test_failing_source_has_no_token_in_its_logs_or_detail(cluster, caplog, case):

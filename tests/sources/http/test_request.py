@@ -20,6 +20,7 @@ def request(**fields: Any) -> HttpRequest:
     return HttpRequest.read(FieldReader(Resource("feed", kind="source.http", **{"url": URL, **fields})))
 
 
+@pytest.mark.sampled(every=7)
 @pytest.mark.parametrize(
     ("kind", "fields", "field", "problem"),
     [

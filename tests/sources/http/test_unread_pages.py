@@ -81,6 +81,7 @@ def register(drm):
         await asyncio.Future()
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(
     ("wrong", "right", "members", "headers", "advice"),
     [

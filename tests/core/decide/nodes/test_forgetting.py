@@ -77,6 +77,7 @@ def test_a_node_that_has_come_back_meanwhile_is_not_forgotten():
     assert rejected(built.apply(asked)) is Reason.STALE
 
 
+@pytest.mark.slow
 def test_node_is_kept_until_all_its_resources_are_reassigned():
     """Reassigning many resources takes several log entries."""
     built = with_workers("w1")

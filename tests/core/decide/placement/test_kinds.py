@@ -34,6 +34,7 @@ def most_of_a_kind(machine):
     return max(count for kind in KINDS for count in spread(machine, kind))
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("nodes", [3, 5])
 @pytest.mark.parametrize("capacity", [1, 2])
 def test_customers_with_one_resource_per_node_are_spread(nodes, capacity):
@@ -79,6 +80,7 @@ def test_failover_spreads_each_kind():
     assert spread(machine, "websocket") == spread(machine, "http_poll") == [15, 15]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("polls", [30, 2000])
 def test_new_nodes_get_a_share_of_the_kind_that_was_added_first(polls):
     machine = timed_cluster(1)
@@ -103,6 +105,7 @@ def test_only_resource_of_a_kind_is_not_the_first_to_move():
     assert machine.holder("chat-0") == "a"
 
 
+@pytest.mark.slow
 def test_upgrade_moves_nothing_and_two_deploys_spread_the_kinds():
     machine = timed_cluster(3, protocol=8)
     add_customers(machine, KINDS[:3])
@@ -160,6 +163,7 @@ def test_stop_plan_predicts_the_holders_and_changes_nothing():
     assert planned == {id: machine.holder(id) for id in planned}
 
 
+@pytest.mark.slow
 def test_placing_on_fifty_nodes_costs_about_as_much_as_without_kinds():
     def cost(protocol):
         machine = timed_cluster(5, protocol=protocol)

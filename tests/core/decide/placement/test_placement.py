@@ -89,6 +89,7 @@ def test_removals_trigger_rebalancing():
 # --- a node joins or leaves ------------------------------------------------------------------------------------------
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize("count", [0, 1, 2, 3, 5, 12, 30, 31, 32, 33, 100])
 @pytest.mark.parametrize("names", ["a", "ab", "abc", "abcd"])
 def test_join_rebalances_with_minimal_moves(names: str, count: int):
@@ -307,6 +308,7 @@ def test_no_single_move_improves_the_final_balance(weights, joining, leaving):
             assert assignment.weight >= loads[assignment.holder.node] - min(loads.values())
 
 
+@pytest.mark.slow
 @given(
     loads=st.dictionaries(st.sampled_from("abcdef"), st.integers(0, 40), min_size=1),
     weight=st.integers(1, 9),
@@ -380,6 +382,7 @@ def test_a_restart_ends_the_draining():
 # --- what no other node can hold -------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_command_does_not_rescan_unmovable_resources(monkeypatch: pytest.MonkeyPatch):
     """One node has given up every held resource and another has nothing. Each command would otherwise scan them all."""
     machine = cluster("c", resources=numbered(100))

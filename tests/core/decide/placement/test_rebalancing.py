@@ -25,6 +25,7 @@ MINUTE_MS = 60_000
 # --- deploys ---------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("nodes", "protocol"), [(3, PROTOCOL), (5, PROTOCOL), (3, 1)])
 def test_rolling_restart_causes_minimal_moves(nodes: int, protocol: int):
     """R (1 + 2/N) moves, at most two per resource, which is optimal. Before protocol 2 every resource moves twice."""
@@ -150,6 +151,7 @@ def test_cluster_wide_outage_does_not_count_as_flapping():
     assert avoided(built.state) == ()
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(
     ("nodes", "crashing", "expected"), [(3, "a", "a"), (3, "ab", ""), (5, "ab", "ab"), (5, "abc", ""), (2, "a", "")]
 )

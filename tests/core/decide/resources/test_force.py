@@ -164,6 +164,7 @@ def test_with_overlap_force_makes_the_target_the_holder():
     assert machine.assignment("r2") == Assignment("r2", 0, Phase.HELD, holder=target, excluded=(holder,))
 
 
+@pytest.mark.slow
 def test_audit_log_keeps_the_newest_entries_and_the_total_count():
     """The audit log is part of every node's state, so it is bounded."""
     machine = cluster("a", "b", resources=["r1"], checked=False)

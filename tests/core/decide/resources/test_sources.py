@@ -265,6 +265,7 @@ def test_pending_definition_is_dropped_if_its_source_is_gone():
     assert dict(machine.state.records.items()) == {}
 
 
+@pytest.mark.slow
 def test_ten_thousand_owned_resources_are_removed_in_batches():
     """Each step stays short. The leader keeps proposing until all are removed."""
     machine = with_feed(checked=False)

@@ -174,6 +174,7 @@ def test_flood_of_frames_takes_turns(
     run_scenario(scenario)
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("middle_frames", [0, 1])
 def test_only_the_middle_frames_of_messages_count_as_a_flood(
     middle_frames: int, each_transport: str, tmp_path: Path, run_scenario: RunScenario
@@ -222,6 +223,7 @@ def test_slices_are_small_until_a_flood_is_over(usual: int) -> None:
         clock.run(scenario())
 
 
+@pytest.mark.sampled(every=3)
 def test_held_back_data_stays_with_its_connection(
     each_transport: str, signed: SelfSigned | None, run_scenario: RunScenario
 ) -> None:
