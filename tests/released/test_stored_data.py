@@ -118,6 +118,7 @@ def test_pending_events_are_delivered_and_dead_letters_can_be_replayed(stored):
     run_scenario(scenario)
 
 
+@pytest.mark.sampled(every=11)
 @pytest.mark.parametrize("name", NODES)
 def test_the_journal_and_the_snapshots_pass_the_checks_of_the_command_line(stored, name, capsys):
     assert main(["wal", "verify", str(stored / name)]) == 0

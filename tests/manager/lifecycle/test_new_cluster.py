@@ -188,6 +188,7 @@ def forward(form, outcomes, drm):
     drm.handler("feed", guarded=True)({"hold": through_hold, "manager": through_manager, "def": blocking}[form])
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize("form", ["hold", "manager", "def"])
 @pytest.mark.parametrize("database", ["hangs", "fails"])
 @with_cluster
@@ -234,6 +235,7 @@ async def test_wait_ends_when_the_node_stops(cluster):
     await assert_unsent(publishing, "this node is stopping")
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("seed", range(3))
 def test_first_add_follows_the_labels(seed):
     with SimulatedCluster(seed) as cluster:

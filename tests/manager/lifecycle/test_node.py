@@ -68,6 +68,7 @@ def run_scenario(directory: Path, scenario: Callable[[Trio], Awaitable[None]], *
         asyncio.run(run())
 
 
+@pytest.mark.costly
 def test_a_stopping_node_hands_over_and_the_others_keep_their_connections(tmp_path: Path) -> None:
     async def scenario(trio: Trio) -> None:
         await trio.nodes["a"].add(trio.resources(60))
@@ -85,6 +86,7 @@ def test_a_stopping_node_hands_over_and_the_others_keep_their_connections(tmp_pa
     run_scenario(tmp_path, scenario)
 
 
+@pytest.mark.costly
 def test_a_restarted_node_gets_its_share_under_higher_tokens(tmp_path: Path) -> None:
     async def scenario(trio: Trio) -> None:
         await trio.nodes["a"].add(trio.resources(60))
@@ -105,6 +107,7 @@ def test_a_restarted_node_gets_its_share_under_higher_tokens(tmp_path: Path) -> 
     run_scenario(tmp_path, scenario)
 
 
+@pytest.mark.costly
 def test_configured_resources_are_not_all_opened_by_the_first_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -126,6 +129,7 @@ def test_configured_resources_are_not_all_opened_by_the_first_node(
         asyncio.run(scenario(ports))
 
 
+@pytest.mark.costly
 def test_nodes_that_stop_together_do_not_wait_for_drain_timeout(tmp_path: Path) -> None:
     """Handing over ends when no other node can take the resources."""
 

@@ -80,6 +80,7 @@ def test_encoding(tmp_path: Path) -> None:
             manager().validate(FileSource("feed", path="/feeds.csv", encoding=name))
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(
     ("row", "problem"),
     [

@@ -49,6 +49,7 @@ def added(path: Path) -> list[dict[str, Any]]:
     return [resource.to_dict() for resource in sent]
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("format", FILES)
 def test_add_and_a_source_read_the_same_resources_in_each_format(format: str, tmp_path: Path) -> None:
     path = tmp_path / f"feeds.{format}"
