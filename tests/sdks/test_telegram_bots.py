@@ -263,15 +263,18 @@ def test_build_function_of_the_manual_works(monkeypatch):
 
     async def scenario(bots):
         def create_handler(node):
-            exec(code, page := {"token": f"1:ann-{node}", "start": None})
+            exec(code, page := {"start": None})
             return partial(import_run("telegram"), build=page["build"])
 
+        monkeypatch.setenv("BOT_TOKEN", "1:ann-x")
         monkeypatch.setattr(Application, "builder", lambda: ApplicationBuilder().base_url(f"{bots.vendor.url}/bot"))
         await start(bots, create_handler)
 
         for node in "ba":
             await move(bots, node)
-            await bots.until(lambda node=node: bots.ann.consumers() == [node])
+            await bots.vendor.send(bots.ann)
+            bots.stored.append(f"ann {bots.ann.sent}")  # this bot ignores it
+            await bots.until(lambda: not bots.ann.unacknowledged())
 
     run(scenario, "telegram")
 
