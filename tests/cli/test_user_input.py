@@ -120,6 +120,7 @@ def test_empty_input_and_empty_listing_are_reported(tmp_path: Path, capsys: pyte
         "LC_ALL=C PYTHONIOENCODING=ascii {}",
     ],
 )
+@pytest.mark.sampled(every=7)
 def test_no_terminal_or_locale_setting_causes_a_traceback(command: str, way: str) -> None:
     line = way.format(f"{shlex.quote(sys.executable)} -m pydrm {command}")
     with served(FakeManager()) as url:

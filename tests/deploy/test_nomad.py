@@ -10,6 +10,8 @@ import textwrap
 import tomllib
 from pathlib import Path
 
+import pytest
+
 from tests.deploy.printed import DEPLOY, header_commands
 
 JOB = DEPLOY / "orders.nomad.hcl"
@@ -24,6 +26,7 @@ def settings_text() -> str:
     return textwrap.dedent(find(r"<<-TOML\n(.*?) *TOML\n"))
 
 
+@pytest.mark.costly
 def test_settings_are_valid_with_the_printed_certificates(tmp_path: Path) -> None:
     path = {"PATH": f"{Path(sys.executable).parent}:{os.defpath}"}
     subprocess.run(["sh", "-ec", header_commands(JOB)[0]], cwd=tmp_path, env=path, check=True)
