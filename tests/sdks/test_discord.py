@@ -318,6 +318,7 @@ def test_loop_may_clean_up_after_the_connection_has_closed():
 def test_listener_that_ignores_its_cancellation_does_not_keep_the_bot_connected():
     async def scenario(bots):
         async def listener(text):
+            await bots._store(text)
             with contextlib.suppress(asyncio.CancelledError):
                 await asyncio.Future()
             await asyncio.sleep(1)
@@ -326,7 +327,7 @@ def test_listener_that_ignores_its_cancellation_does_not_keep_the_bot_connected(
 
         consumers = []
         nodes = await serve(bots, listener=listener)
-        await bots.vendor.send(bots.ann)
+        await bots.verify()
 
         await move(bots, "b")
 
