@@ -106,8 +106,13 @@ async def from_database(connect):
     connect.hold.resume_from(1)
 
 
+async def rounded_down(connect):
+    await without_query(connect)
+    connect.url += f"?page={(connect.hold.last_checkpoint or 0) // 100}"
+
+
 @pytest.mark.parametrize(
-    "hook", [keeps_url, in_header, in_login, for_callback, for_interceptor, as_generator, from_database]
+    "hook", [keeps_url, in_header, in_login, for_callback, for_interceptor, as_generator, from_database, rounded_down]
 )
 @with_cluster
 async def test_hook_that_may_pass_the_position_is_not_reported(cluster, hook):

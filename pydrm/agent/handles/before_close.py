@@ -28,12 +28,7 @@ BEFORE_CLOSE = "before_close"
 
 
 class BeforeClose:
-    """
-    Starts *function* with *spawn*, whose task the run waits for (rule 3).
-
-    Attributes:
-        is_over: Whether the wait for it has ended. Until then the handler works as usual.
-    """
+    """Starts *function* with *spawn*, whose task the run waits for (rule 3)."""
 
     def __init__(
         self,
@@ -42,7 +37,7 @@ class BeforeClose:
         spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
     ) -> None:
         self._hold = hold
-        self.is_over = False
+        self._is_over = False
         self._task = spawn(self._call(function))
 
     @property
@@ -51,11 +46,11 @@ class BeforeClose:
 
     async def wait(self, timeout_s: float, show: Callable[[str], None]) -> None:
         """Wait for the function, and cancel it after *timeout_s* seconds. Pass a detail to *show* if it is slow."""
-        if self.is_over:
+        if self._is_over:
             return
         deadline = self._hold._clock.now() + timeout_s
         await asyncio.wait([self._task], timeout=min(timeout_s, HOOK_SHOWN_S))
-        if self.is_running and not self.is_over and timeout_s > HOOK_SHOWN_S:
+        if self.is_running and not self._is_over and timeout_s > HOOK_SHOWN_S:
             show(f"waiting for {BEFORE_CLOSE} to finish")
             await asyncio.wait([self._task], timeout=deadline - self._hold._clock.now())
         if self.cancel():
@@ -64,7 +59,7 @@ class BeforeClose:
 
     def cancel(self) -> bool:
         """End the wait, and return whether this call has cancelled the function. Idempotent."""
-        was_over, self.is_over = self.is_over, True
+        was_over, self._is_over = self._is_over, True
         return not was_over and self._task.cancel()
 
     async def _call(self, function: Callable[[], Awaitable[object]]) -> None:

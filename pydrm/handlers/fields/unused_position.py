@@ -2,7 +2,8 @@
 Warns if an `on_connect` hook replaces a `url` or `subscribe` that has `{checkpoint}`, so that nothing resumes.
 
 A search for the position would report correct hooks, which may encode it or read it from a database. But if two
-connections at different positions make exactly the same request, that request cannot contain the position.
+connections at different positions make exactly the same request, that request cannot contain the position. A hook that
+reads `last_checkpoint` is never reported, because it may round the position, or pass it in another request.
 """
 
 from __future__ import annotations
@@ -34,8 +35,8 @@ def check_position_is_used(hold: Hold, hook: str, position: Json | bytes, reques
     """
     resource = hold.resource
     fields = [name for name in ("url", "subscribe") if "{checkpoint}" in str(resource.get(name))]
-    # With `resume_from`, the app knows about positions. A field named `checkpoint` is an ordinary template value.
-    if not fields or hold._position is not None or "checkpoint" in resource.fields:
+    # A field named `checkpoint` is an ordinary template value.
+    if not fields or hold._is_checkpoint_read or hold._position is not None or "checkpoint" in resource.fields:
         return
     positions = _positions.setdefault(hold, {})
     key, current = hash(repr(request)), hash(checkpoint_text(resource, position))

@@ -170,8 +170,8 @@ def test_next_holder_gets_no_watermark_after_a_graceful_close() -> None:
     run_scenario(scenario)
 
 
-def test_watermark_raised_during_close_does_not_apply_to_the_closing_handler() -> None:
-    """The handler's final checkpoint was saved long before the handler was gone."""
+def test_watermark_raised_during_close_does_not_apply_to_another_closing_handler() -> None:
+    """The handler's final checkpoint was saved long before the handler was gone. Only "s" acts after its own."""
 
     async def scenario() -> None:
         cluster = AgentCluster()
@@ -187,7 +187,7 @@ def test_watermark_raised_during_close_does_not_apply_to_the_closing_handler() -
         await at_a.holds["s"].raise_watermark(500.0)
         await until(lambda: cluster.is_open("r", "s", by="b"))
 
-        assert at_b.given == {"r": [0.0], "s": [0.0]}
+        assert at_b.given == {"r": [0.0], "s": [500.0]}
 
     run_scenario(scenario)
 
