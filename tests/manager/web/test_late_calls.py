@@ -8,7 +8,7 @@ import signal
 
 import pytest
 
-from pydrm import Unavailable
+from pydrm import Unavailable, delay_stop
 from tests.manager.web.app import holder
 from tests.waiting import PATIENCE_S, until
 
@@ -100,6 +100,25 @@ def test_worker_that_stays_takes_over_and_serves_the_calls_of_the_stopping_one(t
                     assert await node.publish()
             assert await node.publish()
             assert (node.events, other.events) == (["held", "let go"], ["held"])
+
+    asyncio.run(program())
+
+
+@pytest.mark.usefixtures("_in_web_workers")
+def test_worker_that_stays_does_not_wait_for_a_task_of_delay_stop(tmp_path):
+    async def program():
+        async with Worker(data_dir=tmp_path, drain_timeout=3600) as node, Worker(data_dir=tmp_path) as other:
+            await until(lambda: node.events)
+            delay_stop(saving := asyncio.create_task(asyncio.Event().wait()))
+
+            node.terminate()
+            ending = asyncio.create_task(node.end_lifespan())
+            try:
+                await until(lambda: other.events)
+                assert not ending.done()
+            finally:
+                saving.cancel()
+                await ending
 
     asyncio.run(program())
 
