@@ -124,16 +124,29 @@ def test_function_gives_a_slow_handler_no_extra_time():
         check(work_s=0, close_s=6)
 
 
-@pytest.mark.parametrize("jobs_left", [0, 2])
-def test_printed_function_counts_the_jobs_that_are_left(pydrm_hold, jobs_left):
-    [code] = [block.code for block in blocks("python") if "def finish_jobs_first" in block.code]
-    exec(code, page := {"asyncio": asyncio})
-    hold, jobs = pydrm_hold(), asyncio.Queue()
-    for job in range(jobs_left):
+@pytest.mark.parametrize(("is_planned", "stored", "lost"), [(True, [0, 1, 2], []), (False, [], [2])])
+def test_printed_function_finishes_or_counts_the_waiting_jobs(pydrm_hold, is_planned, stored, lost):
+    """A lost lease or a failure doesn't call the function of `before_close`."""
+    hold, jobs, done = pydrm_hold(), asyncio.Queue(), []
+
+    async def store(job):
+        await asyncio.sleep(1)
+        done.append(job)
+
+    async def main():
+        handler = asyncio.create_task(page["work_on"](hold, jobs))
+        await asyncio.sleep(0)
+        if is_planned:
+            await hold.begin_close()
+        handler.cancel()
+        with suppress(asyncio.CancelledError):
+            await handler
+
+    [code] = [block.code for block in blocks("python") if "def work_on" in block.code]
+    exec(code, page := {"asyncio": asyncio, "store": store})
+    for job in range(3):
         jobs.put_nowait(job)
-    page["finish_jobs_first"](hold, jobs)
+    with VirtualTime() as clock:
+        clock.run(main())
 
-    with VirtualTime() as clock, suppress(TimeoutError):
-        clock.run(asyncio.wait_for(hold.begin_close(), 5))
-
-    assert [count for _, count in hold.losses] == ([jobs_left] if jobs_left else [])
+    assert (done, [count for _, count in hold.losses]) == (stored, lost)
