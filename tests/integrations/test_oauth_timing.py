@@ -112,6 +112,20 @@ async def test_grant_survives_a_save_that_is_broken_for_minutes(world, fault, ca
 
 
 @with_world
+async def test_link_whose_access_token_is_null_survives_a_failed_save(world):
+    save = world.table.save
+
+    async def fail_once(account, grant):
+        world.table.save = save
+        raise Temporary("the database is restarting")
+
+    world.table.rows["ann"], world.table.save = Grant("ann:0", None), fail_once
+    await world.token()
+
+    assert (world.table.rows["ann"].refresh_token, world.provider.requests["ann"]) == ("ann:1", 1)
+
+
+@with_world
 async def test_late_save_does_not_overwrite_a_new_link(world):
     """Its lock was taken over and released, so it is 0 both before and after the new link."""
     rows, save, respond = world.table.rows, world.table.save, world.provider.respond

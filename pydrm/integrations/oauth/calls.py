@@ -46,7 +46,8 @@ def without_secrets(error: Exception, action: str, *tokens: str) -> Exception:
     if not isinstance(error, HandlerError | ConfigurationError):
         return Temporary(f"cannot {action}: {_type_and_place(error)}", origin="app")
     for token in tokens:
-        if len(token) >= _TOKEN_LENGTH_MIN and token in str(error):
+        # A store may return None for an empty column.
+        if isinstance(token, str) and len(token) >= _TOKEN_LENGTH_MIN and token in str(error):
             error.args = (str(error).replace(token, "{redacted}"),)
     error.__traceback__ = error.__cause__ = error.__context__ = None
     return error
