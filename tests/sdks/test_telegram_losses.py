@@ -140,3 +140,77 @@ def test_cancelled_jobs_and_tasks_are_counted_and_scheduled_jobs_are_logged():
         assert "while the bot ran: 1 " in message
 
     run(scenario, "telegram")
+
+
+def aiogram_handler(bots, node, dispatcher):
+    from aiogram import Bot
+    from aiogram.client.session.aiohttp import AiohttpSession
+    from aiogram.client.telegram import TelegramAPIServer
+
+    from pydrm.integrations.aiogram import run as run_dispatcher
+
+    @dispatcher.message()
+    async def on_message(message):
+        await bots._store(message.text)
+
+    bot = Bot(f"1:ann-{node}", AiohttpSession(api=TelegramAPIServer.from_base(bots.vendor.url)))
+    return lambda hold: run_dispatcher(hold, dispatcher, bot)
+
+
+def test_aiogram_storage_that_never_responds_is_reported_and_tried_again():
+    from aiogram import Dispatcher
+    from aiogram.fsm.storage.memory import MemoryStorage
+
+    class Storage(MemoryStorage):
+        is_silent = False
+
+        async def set_state(self, key, state=None):
+            if Storage.is_silent:
+                await asyncio.Future()
+
+    async def scenario(bots):
+        await start(bots, lambda node: aiogram_handler(bots, node, Dispatcher(storage=Storage())))
+        Storage.is_silent = True
+        await bots.vendor.send(bots.ann)
+        await bots.until(lambda: "the dialog storage failed: timed out" in bots.row()["detail"], 60)
+
+        Storage.is_silent = False
+
+        await bots.verify()
+        assert bots.stored == ["ann 1", "ann 2"]
+
+    run(scenario, "aiogram")
+
+
+@pytest.mark.parametrize("shutdown_fails", [False, True])
+def test_aiogram_shutdown_hooks_undo_a_failed_startup(shutdown_fails):
+    """The process doesn't exit as it does without pydrm, so a scheduler would otherwise run twice."""
+    from aiogram import Dispatcher
+
+    async def scenario(bots):
+        def create_handler(node):
+            dispatcher = Dispatcher()
+
+            @dispatcher.startup()
+            async def start_scheduler():
+                schedulers.append(node)
+                if failures:
+                    raise failures.pop()
+
+            @dispatcher.shutdown()
+            async def stop_scheduler():
+                schedulers.remove(node)
+                if shutdown_fails and not bots.stored:
+                    raise AttributeError("there is no pool to close")
+
+            return aiogram_handler(bots, node, dispatcher)
+
+        schedulers, failures = [], [ConnectionError("the database is down")]
+        await start(bots, create_handler)
+        await bots.verify()
+
+        await move(bots, "b")
+
+        assert schedulers == ["b"]
+
+    run(scenario, "aiogram")
