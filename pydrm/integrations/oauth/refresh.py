@@ -74,6 +74,7 @@ class Refresh:
         try:
             await self._store.check(self._account, self._lock)
             if self._seen.lock > 0:
+                self._warn("oauth.taken_over", "another process has not finished its refresh, so the grant may be lost")
                 # The request is left to the next call, because by then nobody may need it, or wait for it.
                 await asyncio.sleep(TAKEOVER_S)
                 self._lock_afterwards = 0
