@@ -48,8 +48,10 @@ class Streams:
 
     Args:
         database: It has your tables and *table*.
-        position: Returns a message's position: an integer, or a string of one. Positions must strictly increase. If it
-            returns None or fails to look one up, the message counts as a heartbeat.
+        position: Returns a message's position: an integer, or a string of one. Positions must strictly increase, and
+            be what the feed resumes from. If it returns None or fails to look one up, the message counts as a
+            heartbeat. That is an error if the message has the resource's `checkpoint_field`, so skip such heartbeats
+            before the transaction.
         table: A table or an updatable view with the columns `id text primary key`, `position bigint` and
             `fence bigint`. It may name a schema.
     """
