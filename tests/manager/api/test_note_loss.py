@@ -40,6 +40,7 @@ async def test_loss_is_counted_and_logged_without_secrets(cluster):
     assert (await b.activity())["messages"]["discarded_messages"] == 3
 
 
+@pytest.mark.slow
 @with_cluster
 async def test_losses_are_logged_when_they_double_or_after_ten_minutes(cluster):
     a, _, [hold] = await start(cluster)
