@@ -12,7 +12,7 @@ from types import FrameType
 from typing import Any
 
 from pydrm import Hold
-from pydrm.integrations._listeners import finish_cancelling, is_delivering, module_of, started_by
+from pydrm.integrations._listeners import finish_cancelling, module_of, started_by
 
 PACKAGE = "discord."
 # Events and prefix commands; slash commands; views and modals; and three kinds of messages with `delete_after`.
@@ -69,7 +69,7 @@ class BotTasks:
             for task, frame in started_by(PACKAGE).items()
             if task not in self._cancelled and frame.f_code.co_name != CLOSER
         }
-        lost = sum(_is_listener(task, frame) and not is_delivering(task) for task, frame in tasks.items())
+        lost = sum(_is_listener(task, frame) for task, frame in tasks.items())
         self._hold.note_loss("listeners or delayed deletions were cancelled, and Discord won't repeat them", lost)
         for task in tasks:
             task.cancel()

@@ -14,7 +14,7 @@ from concurrent.futures import Executor, Future
 from typing import Any, TypeVar
 
 from pydrm import Hold
-from pydrm.integrations._listeners import context_of, is_delivering, running_in, until_idle
+from pydrm.integrations._listeners import context_of, running_in, until_idle
 
 T = TypeVar("T")
 
@@ -79,7 +79,7 @@ class Requests:
         """Cancel the listeners, count the requests that are lost, and return the tasks. Threads can't be stopped."""
         self._has_ended = True
         tasks, jobs = self._tasks(), self._jobs.copy()
-        unfinished = {*jobs.values(), *(request for task, request in tasks.items() if not is_delivering(task))}
+        unfinished = {*jobs.values(), *tasks.values()}
         self._hold.note_loss(
             "listeners were cancelled or left in their threads, and Slack won't repeat their requests",
             sum(not request.will_be_repeated for request in unfinished),

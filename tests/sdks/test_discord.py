@@ -370,20 +370,29 @@ def test_cancelled_listeners_and_deletions_are_counted(end):
     run(scenario, "discord")
 
 
-def test_message_that_waits_for_a_callback_is_counted_once():
+def test_listener_that_is_cancelled_in_a_deliverer_is_counted():
+    """Whatever becomes of its message, the rest of the listener is lost, such as its reply."""
+
     async def scenario(bots):
+        async def store(text):
+            if text == "ann 1":
+                began.set()
+                await asyncio.Future()
+            bots.stored.append(text)
+
+        began, bots._store = asyncio.Event(), store
         await bots.start(on_two_nodes=True)
-        await bots.verify()
+        await until_open(bots, "a")
         await bots.drm.uncordon("b")
-        bots.database_is_down = True
         for _ in range(3):
             await bots.vendor.send(bots.ann)
+        await bots.until(began.is_set)
         await asyncio.sleep(1)
 
         await move(bots, "b")
 
-        [abandoned] = bots.cluster.logged("callback.abandoned")
-        assert ("in this run: 3" in abandoned, bots.cluster.logged("message.lost")) == (True, [])
+        [lost] = bots.cluster.logged("message.lost")
+        assert "lost 3 messages" in lost
 
     run(scenario, "discord")
 

@@ -131,6 +131,21 @@ def test_app_gets_events_and_responds_to_commands_across_moves(create_app):
     run(scenario, "slack", in_real_time=create_app is threaded_app)
 
 
+def test_client_of_an_app_keeps_its_user_agent():
+    def create_app(bots, listener, node):
+        apps.append(app := threaded_app(bots, listener, node))
+        app.client.headers["User-Agent"] = "ours"
+        return app
+
+    async def scenario(bots):
+        await serve(bots, create_app, bots.stored.append)
+
+    apps = []
+    run(scenario, "slack", in_real_time=True)
+
+    assert [app.client.headers["User-Agent"] for app in apps] == ["ours", "ours"]
+
+
 def test_frame_that_is_not_json_is_ignored():
     async def scenario(bots):
         await serve(bots, async_app, bots._store)
