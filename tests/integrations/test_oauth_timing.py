@@ -126,6 +126,22 @@ async def test_link_whose_access_token_is_null_survives_a_failed_save(world):
 
 
 @with_world
+async def test_owner_of_an_expired_lock_can_still_save(world, caplog):
+    async def slow_refresh(account, token):
+        response = world.provider.respond(token)
+        await asyncio.sleep(65)
+        return response
+
+    world.processes[0] = OAuth(world.table, slow_refresh)
+    first = asyncio.create_task(world.token(0))
+    await asyncio.sleep(1)
+
+    assert {(await world.token(1)).value, (await first).value} == {"ann:access-1"}
+    assert (world.table.rows["ann"].refresh_token, world.provider.requests["ann"]) == ("ann:1", 1)
+    assert [record.event_name for record in caplog.records] == ["oauth.taken_over"]
+
+
+@with_world
 async def test_late_save_does_not_overwrite_a_new_link(world):
     """Its lock was taken over and released, so it is 0 both before and after the new link."""
     rows, save, respond = world.table.rows, world.table.save, world.provider.respond
