@@ -164,7 +164,7 @@ def _has_split_password(options: Mapping[str, Any]) -> bool:
     return (
         any("@" in host[1:] for host in hosts)
         or not re.fullmatch(r"[\d, ]*", options.get("port", ""))
-        or re.search(r"@.*/", options.get("dbname", "")) is not None
+        or "/" in options.get("dbname", "").partition("@")[2]
     )
 
 
