@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+import pkgutil
+import sys
 
 import pytest
 
-from pydrm import Resource
+from pydrm import Resource, integrations
 from pydrm.cli.main import main
 from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.kinds.described import fields_of
@@ -15,6 +17,7 @@ from tests.cli.served import served
 from tests.kinds.tables import KINDS
 from tests.released.constants import definition_of
 from tests.released.definitions import RESOURCES, manager_of_all_kinds
+from tests.released.python_names import INTEGRATIONS, python_facts
 from tests.released.surface import CHANGED, broken, collected, kept, public
 
 
@@ -38,7 +41,11 @@ def test_only_documented_names_are_added_to_the_list():
         "pydrm.Hold.token",
         "pydrm.ClusterStatus.leader",
         "pydrm.testing.check_handler",
+        "pydrm.integrations.oauth.OAuth.__aenter__",
+        "pydrm.integrations.oauth.Grant.lock",
+        "pydrm.integrations.discord.run(token=)",
         "the logger pydrm",
+        "the logger pydrm.integrations.telegram",
         "$ pydrm add",
     ]
     internal = [
@@ -49,6 +56,19 @@ def test_only_documented_names_are_added_to_the_list():
     ]
 
     assert list(public(dict.fromkeys(documented + internal, ""))) == documented
+
+
+def test_every_integration_is_collected_without_the_sdks(monkeypatch):
+    for sdk in ("aiogram", "discord", "slack_bolt", "slack_sdk", "telegram"):
+        monkeypatch.setitem(sys.modules, sdk, None)
+    names = [found.name for found in pkgutil.iter_modules(integrations.__path__) if not found.name.startswith("_")]
+
+    facts = dict(python_facts())
+
+    assert {f"pydrm.integrations.{name}" for name in names} == set(INTEGRATIONS)
+    assert facts["pydrm.integrations.telegram.run"] == "async function"
+    assert facts["pydrm.integrations.telegram.run(1)"] == "build"
+    assert facts["pydrm.integrations.aiogram.run(handle_as_tasks=)"] == "True"
 
 
 def test_breaking_changes_are_reported_and_additions_are_not():
