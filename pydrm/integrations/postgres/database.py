@@ -11,7 +11,7 @@ import asyncio
 import contextvars
 import math
 import re
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Any, Self
@@ -27,7 +27,6 @@ from pydrm import ConfigurationError
 # Each way to wait for a vanished host has its own setting: for a connection, an acknowledgement and a result.
 _CONNECTION = {"connect_timeout": 10, "tcp_user_timeout": 15_000, "keepalives_idle": 5, "keepalives_interval": 1}
 _POOL = {
-    "max_size": 20,  # with the default, four blocked writes would stall every resource
     "max_lifetime": 20,  # or it stays on a former primary for an hour
     "timeout": 5,
     "reconnect_timeout": 5,  # or its backoff outlasts an outage
@@ -48,20 +47,29 @@ class Database:
     Args:
         conninfo: A URL or a libpq connection string. Its options take precedence over the default timeouts. A driver
             in the scheme, as in SQLAlchemy's `postgresql+asyncpg://`, is ignored.
-        options: Arguments of `psycopg_pool.AsyncConnectionPool`, such as *max_size* (20) or *configure*, other than
-            *kwargs* and *open*.
+        max_size: The maximum number of connections. With psycopg's default, four blocked writes would stall every
+            resource.
+        configure: Is awaited with each new connection, for example to register types.
 
     Raises:
-        ConfigurationError: *conninfo* cannot be parsed.
+        ConfigurationError: *conninfo* cannot be parsed, or *max_size* is not a positive integer.
     """
 
-    def __init__(self, conninfo: str, **options: Any) -> None:
+    def __init__(
+        self,
+        conninfo: str,
+        *,
+        max_size: int = 20,
+        configure: Callable[[AsyncConnection[Any]], Awaitable[None]] | None = None,
+    ) -> None:
+        if not isinstance(max_size, int) or max_size < 1:
+            raise ConfigurationError(f"expected a positive integer, not {max_size!r}", field="max_size")
         # PgBouncer may run each statement on another connection, so none is prepared.
         kwargs = {**_CONNECTION, **_parse(conninfo), "autocommit": True, "prepare_threshold": None}
-        min_size = min(options.get("max_size") or 4, 4)
-        options = {**_POOL, "connection_class": _Connection, "min_size": min_size, **options}
-        self._new_pool = partial(AsyncConnectionPool, kwargs=kwargs, open=False, **options)
-        self._new_pool()  # rejects invalid options
+        options: dict[str, Any] = {**_POOL, "min_size": min(max_size, 4), "max_size": max_size, "configure": configure}
+        self._new_pool = partial(
+            AsyncConnectionPool, connection_class=_Connection, kwargs=kwargs, open=False, **options
+        )
         # On another loop, a pool seems to work until its connections expire, because its tasks can't replace them.
         self._pools: dict[asyncio.AbstractEventLoop, AsyncConnectionPool[Any]] = {}
 

@@ -39,7 +39,7 @@ class Discards:
             level, text = logging.INFO, "messages without a position aren't stored (%d so far)"
             if is_suspect and self._heartbeats >= 10:
                 level, text = logging.WARNING, "none of %d messages had a position, so none was stored"
-            _log.log(level, text, self._heartbeats, extra={"event_name": "streams.no_position", **log_context()})
+            _log.log(level, text, self._heartbeats, extra={"event_name": "postgres.no_position", **log_context()})
 
     def replayed(self, count: int, stored: int, *, has_caught_up: bool, now: float) -> None:
         """Record a call with *count* messages that the position *stored* already covered."""
@@ -48,19 +48,21 @@ class Discards:
             if self._replayed:
                 level = logging.WARNING if self._has_warned_of_replay else logging.INFO
                 text = "the feed has reached the stored position %d; %d repeated messages were discarded"
-                _log.log(level, text, stored, self._replayed, extra={"event_name": "streams.replayed", **log_context()})
+                _log.log(
+                    level, text, stored, self._replayed, extra={"event_name": "postgres.replayed", **log_context()}
+                )
             self._replayed, self._replay_began_at, self._has_warned_of_replay = 0, None, False
         elif self._replay_began_at is None:
             self._replay_began_at = now
             text = "the feed is below the stored position %d, so its messages are discarded as repeats"
-            _log.info(text, stored, extra={"event_name": "streams.replaying", **log_context()})
+            _log.info(text, stored, extra={"event_name": "postgres.replaying", **log_context()})
         elif now - self._replay_began_at > _REPLAY_S and not self._has_warned_of_replay:
             self._has_warned_of_replay = True
             text = (
                 "the feed is still below the stored position %d, and %d messages were discarded; "
                 "if its sequence has restarted, delete the stream's row"
             )
-            _log.warning(text, stored, self._replayed, extra={"event_name": "streams.replaying", **log_context()})
+            _log.warning(text, stored, self._replayed, extra={"event_name": "postgres.replaying", **log_context()})
 
     def is_first_failure(self, position: int) -> bool:
         """Record that the application's code has failed at *position*, and return whether that is new."""

@@ -27,7 +27,7 @@ import psycopg
 from psycopg import AsyncConnection
 from psycopg.pq import TransactionStatus
 from psycopg.rows import tuple_row
-from psycopg.sql import Identifier, Literal
+from psycopg.sql import Literal
 
 from pydrm import Hold, get_logger, log_context
 
@@ -78,7 +78,7 @@ class Table:
     """
 
     def __init__(self, name: str) -> None:
-        self.name = Identifier(*name.split(".")).as_string()
+        self.name = name
         self.oid = f"{Literal(self.name).as_string()}::regclass::oid"
         self.has_warned = False
 
@@ -139,11 +139,11 @@ class Row:
             if not self._table.has_warned:
                 self._table.has_warned = True
                 text = "the database doesn't allow ending a session, so a frozen holder can delay the next one: %s"
-                _log.warning(text, error, extra={"event_name": "streams.cannot_end_session", **log_context()})
+                _log.warning(text, error, extra={"event_name": "postgres.cannot_end_session", **log_context()})
             return
         if (await cursor.set_result(2)).rowcount > 0:
             text = "ended the database session of a former writer, which still had the stream's row"
-            _log.warning(text, extra={"event_name": "streams.session_ended", **log_context()})
+            _log.warning(text, extra={"event_name": "postgres.session_ended", **log_context()})
 
     async def _fetch(self, statement: str, *, wait: str = "", **values: int) -> Stored | None:
         table, oid = (text.replace("%", "%%") for text in (self._table.name, self._table.oid))

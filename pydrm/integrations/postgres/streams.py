@@ -53,7 +53,7 @@ class Streams:
             heartbeat. That is an error if the message has the resource's `checkpoint_field`, so skip such heartbeats
             before the transaction.
         table: A table or an updatable view with the columns `id text primary key`, `position bigint` and
-            `fence bigint`. It may name a schema.
+            `fence bigint`. The name is as written in SQL, so it may have a schema or quotes.
     """
 
     def __init__(
@@ -68,7 +68,7 @@ class Streams:
         self._discards: WeakKeyDictionary[Hold, Discards] = WeakKeyDictionary()
         self._has_found_position = False
 
-    async def resume(self, connect: Connect) -> None:
+    async def resume(self, connect: Connect, /) -> None:
         """Resume from the stored position. Register it as the `on_connect` hook, or await it at the start of yours."""
         async with self._database.transaction() as connection:
             stored = await Row(connection, self._table, connect.hold).read()
@@ -110,7 +110,7 @@ class Streams:
         positions, found = self._positions_of(batch)
         progress.offered(positions, is_list=is_list)
         if progress.has_gap:
-            _reconnect(batch[0], "streams.not_retried", _NOT_RETRIED)
+            _reconnect(batch[0], "postgres.not_retried", _NOT_RETRIED)
         with _attempt(progress, discards, positions, is_list=is_list):
             async with self._database.transaction(timeout=timeout) as connection:
                 row = Row(connection, self._table, hold)
@@ -192,7 +192,7 @@ async def _advance(row: Row, first: Message, progress: Progress, positions: list
         raise Temporary(why, origin="app")
     position = None if stored is None else stored.position
     if progress.is_missing_from(position) or (positions and position is None):
-        _reconnect(first, "streams.commits_lost", f"the database has position {position} instead of {progress.needs}")
+        _reconnect(first, "postgres.commits_lost", f"the database has position {position} instead of {progress.needs}")
     return position or 0
 
 
