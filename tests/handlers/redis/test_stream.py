@@ -336,6 +336,35 @@ def test_temporary_in_a_task_group_gets_the_same_entry_again(tmp_path: Path) -> 
     run_scenario(tmp_path, scenario)
 
 
+def test_temporary_for_a_failed_inner_task_group_gets_the_same_entry_again(tmp_path: Path) -> None:
+    async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
+        told: list[str] = []
+
+        async def forward(entry: Entry) -> None:
+            try:
+                async with asyncio.TaskGroup():
+                    entry.hold.note_checkpoint("x" * 5000)  # any call of pydrm that fails
+            except* InvalidResource:
+                raise Temporary("not forwarded", delay=0.05)  # noqa: B904 (without a cause, it looks like cleanup)
+
+        async def in_parallel(entry: Entry) -> None:
+            told.append(entry.data["n"])
+            if len(told) == 1:
+                async with asyncio.TaskGroup() as tasks:
+                    tasks.create_task(forward(entry))
+
+        inbox.callbacks.register("in_parallel", in_parallel)
+        held = Held(inbox.kind, resource(server, on_message="in_parallel"))
+        await held.until_open()
+        await add(writer, 1, 2)
+        await until(lambda: "2" in told)
+        await held.release()
+
+        assert told == ["1", "1", "2"]
+
+    run_scenario(tmp_path, scenario)
+
+
 def test_position_is_saved_after_the_callback(tmp_path: Path) -> None:
     async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         at_work, go = asyncio.Event(), asyncio.Event()
