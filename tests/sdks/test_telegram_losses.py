@@ -5,6 +5,7 @@ from functools import partial
 
 import pytest
 
+from pydrm import Reconnect
 from tests.sdks.bots import move, run, start
 from tests.sdks.telegram_bots import both_telegrams, telegram_bot
 
@@ -49,6 +50,7 @@ def test_updates_wait_at_telegram_through_an_outage_and_a_move(client, options, 
 
         await bots.verify()
         assert (len(bots.stored), losses(nodes)) == (131, 0)
+        assert len(bots.cluster.logged("telegram.unblocked")) == 1
 
     run(scenario, client)
 
@@ -112,6 +114,70 @@ def test_listener_that_fails_when_it_is_cancelled_is_repeated(client):
         assert bots.stored == ["ann 1", "ann 2"]
 
     run(scenario, client)
+
+
+def test_listeners_that_a_deliverer_cancels_during_a_poll_are_repeated():
+    """They end sooner than the cancelled request does."""
+
+    async def scenario(bots):
+        async def store(text):
+            bots.stored.append(text)
+            if len(bots.stored) == 1:
+                await asyncio.sleep(1.5)  # in the middle of a poll
+                raise Reconnect("the settings have changed")
+
+        bots._store, bots.vendor.latency_s = store, 2
+        bots.edit = lambda source, names: source.replace("TEXT, on_message)", "TEXT, on_message, block=False)")
+        for _ in range(3):
+            await bots.vendor.send(bots.ann)
+
+        await bots.start()
+
+        await bots.until(lambda: bots.ann.acknowledged == {1, 2, 3})
+        assert bots.ann.stored() == {1, 2, 3}
+
+    run(scenario, "telegram")
+
+
+@pytest.mark.parametrize("fault", ["fails", "hangs", "hangs_already", "hangs_beside_a_task"])
+def test_broken_persistence_neither_prevents_a_move_nor_skips_the_hooks(fault):
+    """The hooks stop the application's schedulers, which would otherwise run on both nodes."""
+    from telegram.ext import Application, DictPersistence
+
+    from pydrm.integrations.telegram import run as run_application
+
+    async def scenario(bots):
+        class Broken(DictPersistence):
+            async def update_bot_data(self, data):
+                if fault != "fails":
+                    await healed.wait()
+
+            async def flush(self):
+                if not healed.is_set():
+                    raise ConnectionError("the database is down")
+
+        async def note(name, app):
+            hooks.append(name)
+
+        def build(node):
+            builder = Application.builder().token(f"1:ann-{node}").base_url(f"{bots.vendor.url}/bot")
+            if node == "a":
+                builder.persistence(Broken(update_interval=3600 if fault == "hangs" else 5))
+            apps.append(builder.post_stop(partial(note, "stop")).post_shutdown(partial(note, "shutdown")).build())
+            return apps[-1]
+
+        apps, hooks, healed = [], [], asyncio.Event()
+        await start(bots, lambda node: partial(run_application, build=partial(build, node)))
+        bots.cleanups.callback(healed.set)
+        if fault == "hangs_beside_a_task":
+            apps[0].create_task(asyncio.sleep(3600))
+        await asyncio.sleep(10)
+
+        await move(bots, "b")
+
+        assert hooks == ["stop", "shutdown"]
+
+    run(scenario, "telegram")
 
 
 def test_cancelled_jobs_and_tasks_are_counted_and_scheduled_jobs_are_logged():

@@ -2,6 +2,7 @@
 
 import asyncio
 import operator
+import warnings
 from functools import partial
 from types import SimpleNamespace
 
@@ -119,3 +120,28 @@ def test_python_telegram_bot_runs_without_those_modules(monkeypatch):
 
     monkeypatch.setattr("pydrm.integrations.telegram._BACKGROUND", ("renamed",))
     run(scenario, "telegram")
+
+
+@pytest.mark.parametrize("is_renamed", [False, True])
+def test_python_telegram_bot_only_warns_of_a_missing_job_queue_without_its_private_name(is_renamed, monkeypatch):
+    """`_job_queue` is None after a plain `pip install python-telegram-bot`."""
+    from telegram.ext import Application
+
+    from pydrm.integrations import telegram
+
+    async def scenario(bots):
+        def build(node):
+            builder = Application.builder().token(f"1:ann-{node}").base_url(f"{bots.vendor.url}/bot")
+            return builder.job_queue(None).build()
+
+        await start(bots, lambda node: partial(telegram.run, build=partial(build, node)))
+
+        await move(bots, "b")
+
+    if is_renamed:
+        monkeypatch.setattr(telegram, "getattr", lambda owner, name, default: default, raising=False)
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        run(scenario, "telegram")
+
+    assert any("No `JobQueue`" in str(one.message) for one in caught) == is_renamed
