@@ -320,10 +320,10 @@ def test_listener_that_ignores_its_cancellation_does_not_keep_the_bot_connected(
         async def listener(text):
             await bots._store(text)
             with contextlib.suppress(asyncio.CancelledError):
-                await asyncio.Future()
+                await asyncio.sleep(3600)  # nothing refers to this task, so a bare future would be collected with it
             await asyncio.sleep(1)
             consumers.append(bots.ann.consumers())
-            await asyncio.Future()
+            await asyncio.sleep(3600)
 
         consumers = []
         nodes = await serve(bots, listener=listener)
