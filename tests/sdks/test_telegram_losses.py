@@ -1,6 +1,7 @@
 """Telegram bots whose listeners don't finish. An update waits at Telegram, or its loss is reported."""
 
 import asyncio
+from contextlib import nullcontext, suppress
 from functools import partial
 
 import pytest
@@ -137,6 +138,49 @@ def test_listeners_that_a_deliverer_cancels_during_a_poll_are_repeated():
         assert bots.ann.stored() == {1, 2, 3}
 
     run(scenario, "telegram")
+
+
+@both_telegrams
+@pytest.mark.parametrize("style", ["plain", "in_task_group", "swallows"])
+def test_listeners_that_a_deliverer_cancels_before_the_handler_wakes_are_repeated(client, style):
+    """The first listener ends just before the second one's callback fails, so the poller is about to look at them."""
+
+    async def scenario(bots):
+        async def save(message):
+            if message.data == "ann 1":
+                await asyncio.sleep(0.2)  # the others wait behind it
+            elif failures:
+                raise failures.pop()
+            await bots._store(message.data)
+
+        async def listener(text):
+            with suppress(asyncio.CancelledError) if style == "swallows" else nullcontext():
+                await deliverers[-1](text)
+
+        async def handler(hold):
+            deliverers.append(hold.deliverer("save", redelivered=True))
+            if style == "in_task_group":
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(run_bot(hold))
+            else:
+                await run_bot(hold)
+
+        def set_up(drm):
+            drm.on_message("save", on_error="retry")(save)
+            drm.handler(client, handler)
+
+        deliverers, failures = [], [Reconnect("the settings have changed")]
+        run_bot = telegram_bot(bots, listener, [], "a")
+        bots.edit = lambda source, names: names.update(set_up=set_up) or ""
+        for _ in range(5):
+            await bots.vendor.send(bots.ann)
+
+        await bots.start()
+
+        await bots.until(lambda: not bots.ann.unacknowledged())
+        assert (bots.ann.stored(), losses({"a": bots.drm})) == ({1, 2, 3, 4, 5}, 0)
+
+    run(scenario, client)
 
 
 @pytest.mark.parametrize("fault", ["fails", "hangs", "hangs_already", "hangs_beside_a_task"])
