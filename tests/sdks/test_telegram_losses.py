@@ -141,8 +141,9 @@ def test_listeners_that_a_deliverer_cancels_during_a_poll_are_repeated():
 
 
 @both_telegrams
-@pytest.mark.parametrize("style", ["plain", "in_task_group", "swallows"])
-def test_listeners_that_a_deliverer_cancels_before_the_handler_wakes_are_repeated(client, style):
+@pytest.mark.parametrize("task_groups", [0, 1, 3])
+@pytest.mark.parametrize("swallows", [False, True])
+def test_listeners_that_a_deliverer_cancels_before_the_handler_wakes_are_repeated(client, task_groups, swallows):
     """The first listener ends just before the second one's callback fails, so the poller is about to look at them."""
 
     async def scenario(bots):
@@ -154,16 +155,19 @@ def test_listeners_that_a_deliverer_cancels_before_the_handler_wakes_are_repeate
             await bots._store(message.data)
 
         async def listener(text):
-            with suppress(asyncio.CancelledError) if style == "swallows" else nullcontext():
+            with suppress(asyncio.CancelledError) if swallows else nullcontext():
                 await deliverers[-1](text)
+
+        async def run_nested(hold, depth):
+            if depth:
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(run_nested(hold, depth - 1))
+            else:
+                await run_bot(hold)
 
         async def handler(hold):
             deliverers.append(hold.deliverer("save", redelivered=True))
-            if style == "in_task_group":
-                async with asyncio.TaskGroup() as group:
-                    group.create_task(run_bot(hold))
-            else:
-                await run_bot(hold)
+            await run_nested(hold, task_groups)
 
         def set_up(drm):
             drm.on_message("save", on_error="retry")(save)
