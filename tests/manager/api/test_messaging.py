@@ -78,6 +78,7 @@ def test_json_values_reach_the_handler_as_text(tmp_path: Path) -> None:
         senders = Senders()
         async with cluster(tmp_path, senders) as drms:
             await drms["a"].add(Resource("r1", kind="line"))
+            await until(lambda: all(is_open(drm, "r1") for drm in drms.values()))
 
             for drm in drms.values():
                 await drm.send("r1", {"ä": [1, None], "price": Decimal("1.50")})
