@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 
 from pydrm import Reconnect
-from tests.sdks.bots import move, run, start
+from tests.sdks.bots import move, run, start, until_open
 from tests.sdks.telegram_bots import both_telegrams, telegram_bot
 
 each_bot = pytest.mark.parametrize(
@@ -183,6 +183,45 @@ def test_listeners_that_a_deliverer_cancels_before_the_handler_wakes_are_repeate
 
         await bots.until(lambda: not bots.ann.unacknowledged())
         assert (bots.ann.stored(), losses({"a": bots.drm})) == ({1, 2, 3, 4, 5}, 0)
+
+    run(scenario, client)
+
+
+@both_telegrams
+@pytest.mark.parametrize("concurrently", [True, False])
+@pytest.mark.parametrize("ending", ["reconnect", "move"])
+def test_update_whose_callback_returns_just_before_the_cancellation_is_not_repeated(client, concurrently, ending):
+    """The handler is cancelled as soon as that callback returns. One that reconnects would do so forever."""
+
+    async def scenario(bots):
+        async def save(message):
+            await asyncio.sleep(2.5)  # longer than a move waits for the listener
+            await bots._store(message.data)
+            if ending == "reconnect":
+                message.reconnect("the settings have changed")
+
+        async def handler(run_bot, hold):
+            deliverers.append(hold.deliverer("save", redelivered=True))
+            await run_bot(hold)
+
+        def set_up(drm):
+            run_bot = telegram_bot(bots, lambda text: deliverers[-1](text), [], drm.status()["node"], **options)
+            drm.on_message("save", on_error="retry")(save)
+            drm.handler(client, partial(handler, run_bot))
+
+        deliverers, options = [], {"concurrently": concurrently}
+        bots.edit = lambda source, names: names.update(set_up=set_up) or ""
+        await bots.start(on_two_nodes=True)
+        await until_open(bots, "a")
+        await bots.drm.uncordon("b")
+        await bots.vendor.send(bots.ann)
+        await asyncio.sleep(0.2)
+
+        if ending == "move":
+            await move(bots, "b")
+
+        await bots.until(lambda: len(deliverers) > 1 and not bots.ann.unacknowledged())
+        assert bots.stored == ["ann 1"]
 
     run(scenario, client)
 
