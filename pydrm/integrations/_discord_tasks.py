@@ -12,6 +12,7 @@ from types import FrameType
 from typing import Any
 
 from pydrm import Hold
+from pydrm.integrations._cancellations import Cancellations
 from pydrm.integrations._listeners import finish_cancelling, module_of, started_by
 
 PACKAGE = "discord."
@@ -39,6 +40,7 @@ class BotTasks:
         self._hold = hold
         self._client = client
         self._handler = asyncio.current_task()
+        self._cancellations = Cancellations()
         self._is_set_up = False
         self._background: set[asyncio.Task[Any]] = set()
         self._cancelled: set[asyncio.Task[Any]] = set()
@@ -78,7 +80,7 @@ class BotTasks:
     async def close(self) -> None:
         """End all tasks. Call this after the client's `close`, which may need its background tasks, or start others."""
         self.cancel()
-        await finish_cancelling(self._cancelled | self._background)
+        await finish_cancelling(self._cancelled | self._background, self._cancellations)
 
 
 def _is_listener(task: asyncio.Task[Any], frame: FrameType) -> bool:

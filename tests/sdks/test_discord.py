@@ -9,7 +9,7 @@ from unittest import mock
 import pytest
 
 from tests.sdks.bots import move, run, start, until_open
-from tests.sdks.endings import ENDINGS, losses, warnings
+from tests.sdks.endings import ENDINGS, losses, survive_a_task_group, warnings
 
 pytestmark = pytest.mark.slow
 
@@ -20,7 +20,7 @@ def without_warnings_about_voice(monkeypatch):
         monkeypatch.setattr(f"discord.VoiceClient.{name}", False, raising=False)
 
 
-async def serve(bots, set_up=lambda client, node: None, *, listener=None, close_timeout=2):
+async def serve(bots, set_up=lambda client, node: None, *, listener=None, close_timeout=2, before=None):
     """Run a bot that passes each text to *listener*. *set_up* gets each new client."""
     import discord
     from discord.ext import commands
@@ -41,6 +41,8 @@ async def serve(bots, set_up=lambda client, node: None, *, listener=None, close_
 
     def create_handler(node):
         async def handler(hold):
+            if before:
+                await before()
             await run(hold, partial(build, node), f"{hold.resource.id}-{node}")
 
         return handler
@@ -287,7 +289,8 @@ def test_tasks_of_the_application_are_not_cancelled():
     run(scenario, "discord")
 
 
-def test_loop_may_clean_up_after_the_connection_has_closed():
+@pytest.mark.parametrize("before", [None, survive_a_task_group])
+def test_loop_may_clean_up_after_the_connection_has_closed(before):
     from discord.ext import tasks
 
     async def scenario(bots):
@@ -306,7 +309,7 @@ def test_loop_may_clean_up_after_the_connection_has_closed():
                 work.start()
 
         consumers = []
-        await serve(bots, set_up)
+        await serve(bots, set_up, before=before)
 
         await move(bots, "b")
 

@@ -10,7 +10,7 @@ from unittest import mock
 import pytest
 
 from tests.sdks.bots import move, run, start
-from tests.sdks.endings import ENDINGS, losses, warnings
+from tests.sdks.endings import ENDINGS, losses, survive_a_task_group, warnings
 from tests.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.slow
@@ -81,7 +81,7 @@ def with_listeners(bots, app, on_message, echo, slowly):
     return app
 
 
-async def serve(bots, create_app, listener, *, close_timeout=2, **options):
+async def serve(bots, create_app, listener, *, close_timeout=2, before=None, **options):
     """Run one app on each node, which all its resources share."""
     from pydrm.integrations.slack_bolt import run
 
@@ -89,6 +89,8 @@ async def serve(bots, create_app, listener, *, close_timeout=2, **options):
         app = create_app(bots, listener, node, **options)
 
         async def handler(hold):
+            if before:
+                await before()
             await run(hold, app, f"xapp-{hold.resource.id}-{node}")
 
         return handler
@@ -231,6 +233,31 @@ def test_cancelled_listeners_of_acknowledged_requests_are_counted(end):
         await asyncio.sleep(5)
         assert (sorted(listener.cancelled), losses(nodes["a"])) == (["ann 1", "lazy 1"], 2)
         assert warnings(bots).count("message.lost") == 1
+        assert "resource.left_running" not in warnings(bots)
+
+    run(scenario, "slack")
+
+
+@pytest.mark.parametrize("before", [None, survive_a_task_group])
+@pytest.mark.parametrize(("cleanup_s", "expected"), [(0.5, ["began", "finished"]), (3600, ["began"])])
+def test_cancelled_listener_may_clean_up_until_the_close_is_overdue(before, cleanup_s, expected):
+    async def scenario(bots):
+        async def listener(text):
+            await bots._store(text)
+            try:
+                await asyncio.sleep(3600)
+            finally:
+                steps.append("began")
+                await asyncio.sleep(cleanup_s)
+                steps.append("finished")
+
+        steps = []
+        await serve(bots, async_app, listener, before=before)
+        await send(bots)
+
+        await move(bots, "b")
+
+        assert steps == expected
         assert "resource.left_running" not in warnings(bots)
 
     run(scenario, "slack")

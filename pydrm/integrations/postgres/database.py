@@ -23,6 +23,7 @@ from psycopg.pq import TransactionStatus
 from psycopg_pool import AsyncConnectionPool
 
 from pydrm import ConfigurationError
+from pydrm.integrations._cancellations import Cancellations
 
 # Each way to wait for a vanished host has its own setting: for a connection, an acknowledgement and a result.
 _CONNECTION = {"connect_timeout": 10, "tcp_user_timeout": 15_000, "keepalives_idle": 5, "keepalives_interval": 1}
@@ -121,11 +122,11 @@ class Database:
 
     @asynccontextmanager
     async def _connection(self) -> AsyncIterator[AsyncConnection[Any]]:
-        pool, cancellations = await self._open(), _cancellations()
+        pool, cancellations = await self._open(), Cancellations()
         connection = await pool.getconn()
         try:
             # On Python 3.11, `getconn` swallows a cancellation that arrives with its connection (psycopg issue 1345).
-            if _cancellations() > cancellations:
+            if cancellations.count > 0:
                 raise asyncio.CancelledError
             yield connection
         finally:
@@ -174,11 +175,6 @@ def _has_split_password(options: Mapping[str, Any]) -> bool:
         or not re.fullmatch(r"[\d, ]*", options.get("port", ""))
         or "/" in options.get("dbname", "").partition("@")[2]
     )
-
-
-def _cancellations() -> int:
-    task = asyncio.current_task()
-    return task.cancelling() if task is not None else 0
 
 
 async def _give_back(pool: AsyncConnectionPool[Any], connection: AsyncConnection[Any]) -> None:
