@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+from typing import Any
 
 
 class Cancellations:
     """
-    Counts the requests to cancel the current task from now on.
+    Counts the requests to cancel *task* from now on. The default is the current task.
 
     `Task.cancelling` may not start at zero: before Python 3.13, a `TaskGroup` whose child fails can leave it raised.
-    If that happens later, as in an SDK's startup hook, it counts as a request, so a close seems overdue too early.
+    If that happens later, as in discord.py's `setup_hook`, it counts as a request, so a close seems overdue too early.
     """
 
-    def __init__(self) -> None:
-        self._task = asyncio.current_task()
+    def __init__(self, task: asyncio.Task[Any] | None = None) -> None:
+        self._task = task or asyncio.current_task()
+        self.reset()
+
+    def reset(self) -> None:
         self._earlier = self._task.cancelling() if self._task else 0
 
     @property

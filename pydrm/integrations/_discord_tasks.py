@@ -44,6 +44,8 @@ class BotTasks:
         self._is_set_up = False
         self._background: set[asyncio.Task[Any]] = set()
         self._cancelled: set[asyncio.Task[Any]] = set()
+        # For each background task, from just before the client closes.
+        self._while_closing: dict[asyncio.Task[Any], Cancellations] = {}
 
     def listeners(self) -> list[asyncio.Task[Any]]:
         return [task for task, frame in started_by(*LISTENER_MODULES).items() if _is_listener(task, frame)]
@@ -66,6 +68,7 @@ class BotTasks:
     def cancel(self) -> None:
         """Cancel the tasks that discord.py has started since the last call, and count the listeners among them."""
         self.end_setup()
+        self._while_closing = self._while_closing or {task: Cancellations(task) for task in self._background}
         tasks = {
             task: frame
             for task, frame in started_by(PACKAGE).items()
@@ -80,6 +83,9 @@ class BotTasks:
     async def close(self) -> None:
         """End all tasks. Call this after the client's `close`, which may need its background tasks, or start others."""
         self.cancel()
+        for task, cancellations in self._while_closing.items():
+            if cancellations.count <= 0:  # otherwise its cog has cancelled it, and it may be cleaning up
+                task.cancel()
         await finish_cancelling(self._cancelled | self._background, self._cancellations)
 
 

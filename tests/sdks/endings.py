@@ -1,7 +1,6 @@
 """The ways in which a bot's run on node a ends, and what that node then reports. See `start` in bots.py."""
 
 import asyncio
-import contextlib
 
 from tests.sdks.bots import move, until_open
 
@@ -33,17 +32,6 @@ async def revoked_token(bots, nodes):
 
 
 ENDINGS = [planned_move, stop, reconnect, lost_lease, revoked_token]
-
-
-async def survive_a_task_group():
-    """Before Python 3.13, this leaves the current task's number of cancellation requests raised."""
-
-    async def fail():
-        raise OSError("the cache is down")
-
-    with contextlib.suppress(ExceptionGroup):
-        async with asyncio.TaskGroup() as group:
-            group.create_task(fail())
 
 
 def losses(node):

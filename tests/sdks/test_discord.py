@@ -9,7 +9,8 @@ from unittest import mock
 import pytest
 
 from tests.sdks.bots import move, run, start, until_open
-from tests.sdks.endings import ENDINGS, losses, survive_a_task_group, warnings
+from tests.sdks.endings import ENDINGS, losses, warnings
+from tests.sdks.host_apps import survive_a_task_group, tasks_wrapped_by_sentry
 
 pytestmark = pytest.mark.slow
 
@@ -199,23 +200,6 @@ def test_error_of_a_listener_goes_to_stderr_unless_logging_is_configured(is_conf
 # --- on one node only ------------------------------------------------------------------------------------------------
 
 
-@contextlib.contextmanager
-def tasks_wrapped_by_sentry():
-    import sentry_sdk
-    from sentry_sdk.integrations.asyncio import AsyncioIntegration, patch_asyncio
-
-    loop = asyncio.get_running_loop()
-    # Without a DSN, it sends nothing.
-    client = sentry_sdk.Client("", default_integrations=False, integrations=[AsyncioIntegration()])
-    with sentry_sdk.isolation_scope() as scope:
-        scope.set_client(client)
-        patch_asyncio()
-        try:
-            yield
-        finally:
-            loop.set_task_factory(None)
-
-
 @pytest.mark.parametrize("around", [contextlib.nullcontext, tasks_wrapped_by_sentry])
 def test_loops_run_only_on_the_holder_and_neither_delay_a_move_nor_count_as_lost(around):
     from discord.ext import commands, tasks
@@ -260,6 +244,60 @@ def test_loops_run_only_on_the_holder_and_neither_delay_a_move_nor_count_as_lost
         assert warnings(bots) == []
 
     ticks = set()
+    run(scenario, "discord")
+
+
+@pytest.mark.parametrize("end", ENDINGS)
+def test_task_of_the_setup_hook_is_cancelled_although_it_has_survived_a_task_group(end):
+    def set_up(client, node):
+        async def work(client):
+            await survive_a_task_group()
+            await asyncio.sleep(3600)
+
+        @client.event
+        async def setup_hook():
+            tasks.append(asyncio.create_task(work(client)))
+
+    async def scenario(bots):
+        nodes = await serve(bots, set_up)
+
+        await end(bots, nodes)
+
+        assert tasks[0].cancelled()
+        assert "resource.close_overdue" not in warnings(bots)
+
+    tasks = []
+    run(scenario, "discord")
+
+
+def test_task_that_its_cog_cancels_may_clean_up():
+    from discord.ext import commands
+
+    class Cog(commands.Cog):
+        async def cog_load(self):
+            self.task = asyncio.create_task(self.work())
+
+        async def cog_unload(self):
+            self.task.cancel()
+
+        async def work(self):
+            try:
+                await asyncio.sleep(3600)
+            finally:
+                await asyncio.sleep(1)
+                steps.append("cleaned up")
+
+    def set_up(client, node):
+        client.setup_hook = partial(client.add_cog, Cog())
+
+    async def scenario(bots):
+        await serve(bots, set_up)
+
+        await move(bots, "b")
+
+        assert (steps, warnings(bots)) == (["cleaned up"], [])
+
+    steps = []
     run(scenario, "discord")
 
 

@@ -10,7 +10,8 @@ from unittest import mock
 import pytest
 
 from tests.sdks.bots import move, run, start
-from tests.sdks.endings import ENDINGS, losses, survive_a_task_group, warnings
+from tests.sdks.endings import ENDINGS, losses, warnings
+from tests.sdks.host_apps import survive_a_task_group
 from tests.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.slow

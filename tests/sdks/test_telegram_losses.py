@@ -8,6 +8,7 @@ import pytest
 
 from pydrm import Reconnect
 from tests.sdks.bots import move, run, start, until_open
+from tests.sdks.host_apps import survive_a_task_group, tasks_from_a_factory, tasks_wrapped_by_sentry
 from tests.sdks.telegram_bots import both_telegrams, telegram_bot
 
 each_bot = pytest.mark.parametrize(
@@ -143,10 +144,15 @@ def test_listeners_that_a_deliverer_cancels_during_a_poll_are_repeated():
 @both_telegrams
 @pytest.mark.parametrize("task_groups", [0, 1, 3])
 @pytest.mark.parametrize("swallows", [False, True])
-def test_listeners_that_a_deliverer_cancels_before_the_handler_wakes_are_repeated(client, task_groups, swallows):
+@pytest.mark.parametrize("around", [nullcontext, tasks_from_a_factory])
+def test_listeners_that_a_deliverer_cancels_before_the_handler_wakes_are_repeated(
+    client, task_groups, swallows, around
+):
     """The first listener ends just before the second one's callback fails, so the poller is about to look at them."""
 
     async def scenario(bots):
+        bots.cleanups.enter_context(around())
+
         async def save(message):
             if message.data == "ann 1":
                 await asyncio.sleep(0.2)  # the others wait behind it
@@ -224,6 +230,66 @@ def test_update_whose_callback_returns_just_before_the_cancellation_is_not_repea
         assert bots.stored == ["ann 1"]
 
     run(scenario, client)
+
+
+@both_telegrams
+@pytest.mark.parametrize(
+    ("around", "before"),
+    [(tasks_from_a_factory, None), (tasks_wrapped_by_sentry, None), (nullcontext, survive_a_task_group)],
+)
+def test_callback_that_reconnects_gets_its_update_once_in_any_application(client, around, before):
+    async def scenario(bots):
+        async def save(message):
+            await bots._store(message.data)
+            message.reconnect("the settings have changed")
+
+        async def handler(hold):
+            deliverers.append(hold.deliverer("save", redelivered=True))
+            if before:
+                await before()
+            await run_bot(hold)
+
+        def set_up(drm):
+            drm.on_message("save", on_error="retry")(save)
+            drm.handler(client, handler)
+
+        deliverers = []
+        run_bot = telegram_bot(bots, lambda text: deliverers[-1](text), [], "a")
+        bots.edit = lambda source, names: names.update(set_up=set_up) or ""
+        bots.cleanups.enter_context(around())
+        await bots.vendor.send(bots.ann)
+
+        await bots.start()
+
+        await bots.until(lambda: len(deliverers) > 1 and not bots.ann.unacknowledged())
+        assert bots.stored == ["ann 1"]
+
+    run(scenario, client)
+
+
+def test_slow_persistence_is_flushed_although_post_init_has_survived_a_task_group():
+    from telegram.ext import Application, DictPersistence
+
+    from pydrm.integrations.telegram import run as run_application
+
+    async def scenario(bots):
+        class Slow(DictPersistence):
+            async def flush(self):
+                await asyncio.sleep(3)
+                steps.append("flushed")
+
+        def build(node):
+            builder = Application.builder().token(f"1:ann-{node}").base_url(f"{bots.vendor.url}/bot")
+            return builder.persistence(Slow()).post_init(lambda app: survive_a_task_group()).build()
+
+        steps = []
+        await start(bots, lambda node: partial(run_application, build=partial(build, node)), close_timeout=10)
+
+        await move(bots, "b")
+
+        assert steps == ["flushed"]
+
+    run(scenario, "telegram")
 
 
 @pytest.mark.parametrize("fault", ["fails", "hangs", "hangs_already", "hangs_beside_a_task"])
