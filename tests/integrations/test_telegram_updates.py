@@ -122,3 +122,22 @@ def test_each_update_is_handled_or_reported_as_lost(crash_share):
         assert crash_share or set(world.handled.values()) == {1}, f"seed {seed}"
         losses += len(lost)
     assert losses, "no listener was confirmed early"
+
+
+@pytest.mark.skipif(not hasattr(asyncio, "eager_task_factory"), reason="needs Python 3.12")
+def test_listener_that_never_waits_is_called_once_with_an_eager_task_factory():
+    world = World(0)
+
+    async def handle(update):
+        world.handled[update.update_id] += 1
+
+    async def scenario(*_):
+        asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)
+        world.sent, world.handle = 3, handle
+        holder = Holder(world, 1000)
+        await asyncio.sleep(10)
+        await holder.end(crashes=False)
+
+    run_with_virtual_clock(scenario)
+
+    assert (world.confirmed, world.handled) == (3, {1: 1, 2: 1, 3: 1})
