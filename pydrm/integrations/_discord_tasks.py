@@ -28,10 +28,9 @@ LISTENER_MODULES = (
 # The functions in which a view waits for its timeout, and in which a client closes.
 VIEW_TIMER = "__timeout_task_impl"
 CLOSER = "_close"
-# The names of the tasks for events about the connection. The next holder gets its own, and `on_ready` may never return.
+# The events about the connection. The next holder gets its own, and `on_ready` may never return.
 CONNECTION_EVENTS = tuple(
-    f"discord.py: on_{event}"
-    for event in ("connect", "disconnect", "ready", "resumed", "shard_", "socket_", "guild_available")
+    f"on_{event}" for event in ("connect", "disconnect", "ready", "resumed", "shard_", "socket_", "guild_available")
 )
 
 
@@ -48,7 +47,7 @@ class BotTasks:
         self._while_closing: dict[asyncio.Task[Any], Cancellations] = {}
 
     def listeners(self) -> list[asyncio.Task[Any]]:
-        return [task for task, frame in started_by(*LISTENER_MODULES).items() if _is_listener(task, frame)]
+        return [task for task, frame in started_by(*LISTENER_MODULES).items() if _is_listener(frame)]
 
     def end_setup(self) -> None:
         """
@@ -74,7 +73,7 @@ class BotTasks:
             for task, frame in started_by(PACKAGE).items()
             if task not in self._cancelled and frame.f_code.co_name != CLOSER
         }
-        lost = sum(_is_listener(task, frame) for task, frame in tasks.items())
+        lost = sum(map(_is_listener, tasks.values()))
         self._hold.note_loss("listeners or delayed deletions were cancelled, and Discord won't repeat them", lost)
         for task in tasks:
             task.cancel()
@@ -89,9 +88,10 @@ class BotTasks:
         await finish_cancelling(self._cancelled | self._background, self._cancellations)
 
 
-def _is_listener(task: asyncio.Task[Any], frame: FrameType) -> bool:
+def _is_listener(frame: FrameType) -> bool:
     return (
         module_of(frame).startswith(LISTENER_MODULES)
         and frame.f_code.co_name not in (VIEW_TIMER, CLOSER)
-        and not task.get_name().startswith(CONNECTION_EVENTS)
+        # The task's name has the event too, but a task factory may replace it.
+        and not str(frame.f_locals.get("event_name")).startswith(CONNECTION_EVENTS)
     )

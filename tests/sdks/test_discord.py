@@ -228,6 +228,7 @@ def test_loops_run_only_on_the_holder_and_neither_delay_a_move_nor_count_as_lost
 
         @client.event
         async def on_ready():
+            asyncio.current_task().set_name("renamed")  # as Sentry does on newer Pythons
             tasks.loop(seconds=1)(tick).start("tasks.loop")
             await tick("on_ready")
 
@@ -535,11 +536,11 @@ def test_tasks_have_the_expected_modules_and_functions():
     assert (names.CLOSER, "_close" in functions) == ("_close", discord.version_info >= (2, 4))
 
 
-def test_task_of_an_event_has_the_expected_name():
+def test_task_of_an_event_has_its_name_in_the_expected_variable():
     def set_up(client, node):
         @client.event
         async def on_ready():
-            names.append(asyncio.current_task().get_name())
+            names.append(asyncio.current_task().get_coro().cr_frame.f_locals["event_name"])
 
         client.add_listener(on_ready)
 
@@ -550,7 +551,7 @@ def test_task_of_an_event_has_the_expected_name():
     names = []
     run(scenario, "discord")
 
-    assert names == ["discord.py: on_ready"] * 2
+    assert names == ["on_ready"] * 2
 
 
 @pytest.mark.parametrize("name", ["PACKAGE", "LISTENER_MODULES", "VIEW_TIMER", "CLOSER", "CONNECTION_EVENTS"])
