@@ -125,7 +125,8 @@ def test_each_update_is_handled_or_reported_as_lost(crash_share):
 
 
 @pytest.mark.skipif(not hasattr(asyncio, "eager_task_factory"), reason="needs Python 3.12")
-def test_listener_that_never_waits_is_called_once_with_an_eager_task_factory():
+def test_listener_that_never_waits_is_called_once_with_an_eager_task_factory(monkeypatch):
+    monkeypatch.setattr("pydrm.integrations._telegram_updates.is_in_handler_task", lambda: True)
     world = World(0)
 
     async def handle(update):
