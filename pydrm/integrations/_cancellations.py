@@ -27,5 +27,5 @@ class Cancellations:
 
     @property
     def is_overdue(self) -> bool:
-        """pydrm cancels a handler a second time when its time to close is over, and never a third time."""
+        """pydrm cancels a handler a second time when its time to close is over."""
         return self.count > 1

@@ -49,6 +49,10 @@ class BotTasks:
     def listeners(self) -> list[asyncio.Task[Any]]:
         return [task for task, frame in started_by(*LISTENER_MODULES).items() if _is_listener(frame)]
 
+    def cleaning_up(self) -> list[asyncio.Task[Any]]:
+        """Return the background tasks that seem to be cancelled already."""
+        return [task for task in self._background if task.cancelling()]
+
     def end_setup(self) -> None:
         """
         Remember the tasks that `setup_hook` has started for the client or its cogs, as the next holder's will.

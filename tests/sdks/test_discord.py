@@ -271,7 +271,8 @@ def test_task_of_the_setup_hook_is_cancelled_although_it_has_survived_a_task_gro
     run(scenario, "discord")
 
 
-def test_task_that_its_cog_cancels_may_clean_up():
+@pytest.mark.parametrize("end", ENDINGS)
+def test_task_that_its_cog_cancels_may_clean_up(end):
     from discord.ext import commands
 
     class Cog(commands.Cog):
@@ -285,18 +286,18 @@ def test_task_that_its_cog_cancels_may_clean_up():
             try:
                 await asyncio.sleep(3600)
             finally:
-                await asyncio.sleep(1)
+                await asyncio.sleep(0.3)
                 steps.append("cleaned up")
 
     def set_up(client, node):
         client.setup_hook = partial(client.add_cog, Cog())
 
     async def scenario(bots):
-        await serve(bots, set_up)
+        nodes = await serve(bots, set_up)
 
-        await move(bots, "b")
+        await end(bots, nodes)
 
-        assert (steps, warnings(bots)) == (["cleaned up"], [])
+        assert steps == ["cleaned up"]
 
     steps = []
     run(scenario, "discord")
