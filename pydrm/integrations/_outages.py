@@ -10,12 +10,14 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from pydrm import FailureOrigin, Hold, Permanent, Temporary
+from pydrm import FailureOrigin, Hold, Permanent, Temporary, get_logger, log_context
 
 # As in aiogram. pydrm's own backoff grows to a minute, which is a long time in a chat.
 RETRY_MAX_S = 5
 
 T = TypeVar("T")
+
+_logger = get_logger("pydrm.integrations")
 
 
 class Outage(Temporary):
@@ -47,6 +49,8 @@ def unreachable(vendor: str, error: Exception) -> Outage:
 
 async def retry(hold: Hold, outage: Outage, attempt: Callable[[], Awaitable[T]]) -> T:
     """Report *outage*, repeat *attempt* for as long as it raises another, and return its result."""
+    # `Hold.retrying` logs nothing. Only the cause is logged, because the error may quote a token.
+    _logger.warning("retrying: %s", outage.cause, extra={"event_name": "resource.retrying", **log_context()})
     backoff_s = 1
     while True:
         # Another node would get the same response, and wouldn't know about a requested delay.
