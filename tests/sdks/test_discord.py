@@ -380,6 +380,50 @@ def test_listener_that_ignores_its_cancellation_does_not_keep_the_bot_connected(
     run(scenario, "discord")
 
 
+# --- outages ---------------------------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def attempts_every_ten_seconds(monkeypatch):
+    monkeypatch.setattr("discord.backoff.ExponentialBackoff.delay", lambda self: 10)
+
+
+@pytest.mark.usefixtures("attempts_every_ten_seconds")
+def test_bot_keeps_its_session_through_short_outages_of_the_gateway():
+    async def scenario(bots):
+        await serve(bots)
+        await bots.verify()
+
+        for _ in range(3):
+            await bots.vendor.fail(502)
+            await asyncio.sleep(1)
+            await bots.vendor.send(bots.ann)
+            await asyncio.sleep(44)
+            await bots.vendor.recover()
+            await bots.verify()
+
+        assert (bots.row()["holder"], bots.ann.stored()) == ("a", set(range(1, 8)))
+
+    run(scenario, "discord")
+
+
+@pytest.mark.usefixtures("attempts_every_ten_seconds")
+@pytest.mark.parametrize(("later_status", "rejections"), [(502, 7), (403, 2)])
+def test_bot_moves_if_the_outage_lasts_or_may_concern_only_its_node(later_status, rejections):
+    async def scenario(bots):
+        await serve(bots)
+        await bots.verify()
+        await bots.vendor.fail(502)
+        await bots.until(lambda: bots.vendor.rejections)
+        await bots.vendor.fail(later_status)
+
+        await bots.until(lambda: bots.row()["holder"] == "b")
+
+        assert rejections <= bots.vendor.rejections < rejections + 4
+
+    run(scenario, "discord")
+
+
 # --- listeners at the end of a run -----------------------------------------------------------------------------------
 
 
