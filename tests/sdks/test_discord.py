@@ -407,9 +407,14 @@ def test_bot_keeps_its_session_through_short_outages_of_the_gateway():
     run(scenario, "discord")
 
 
-@pytest.mark.usefixtures("attempts_every_ten_seconds")
-@pytest.mark.parametrize(("later_status", "rejections"), [(502, 7), (403, 2)])
-def test_bot_moves_if_the_outage_lasts_or_may_concern_only_its_node(later_status, rejections):
+@pytest.mark.parametrize(
+    ("later_status", "backoff_s", "moves_after_s"), [(502, 2, 120), (502, 10, 120), (502, 1000, 120), (403, 10, 30)]
+)
+def test_bot_moves_if_the_outage_lasts_or_may_concern_only_its_node(
+    later_status, backoff_s, moves_after_s, monkeypatch
+):
+    monkeypatch.setattr("discord.backoff.ExponentialBackoff.delay", lambda self: backoff_s)
+
     async def scenario(bots):
         await serve(bots)
         await bots.verify()
@@ -417,9 +422,29 @@ def test_bot_moves_if_the_outage_lasts_or_may_concern_only_its_node(later_status
         await bots.until(lambda: bots.vendor.rejections)
         await bots.vendor.fail(later_status)
 
-        await bots.until(lambda: bots.row()["holder"] == "b")
+        await asyncio.sleep(moves_after_s - 5)
+        assert bots.row()["holder"] == "a"
+        await asyncio.sleep(10)
+        assert bots.row()["holder"] == "b"
 
-        assert rejections <= bots.vendor.rejections < rejections + 4
+    run(scenario, "discord")
+
+
+@pytest.mark.usefixtures("attempts_every_ten_seconds")
+@pytest.mark.parametrize("restarts", [False, True])
+def test_outage_that_has_ended_does_not_move_the_bot_later(restarts):
+    async def scenario(bots):
+        await serve(bots)
+        await bots.verify()
+        await bots.vendor.fail(502)
+        await bots.until(lambda: bots.vendor.rejections)
+        await bots.vendor.recover()
+        if restarts:
+            await bots.drm.reconnect("ann")
+
+        await asyncio.sleep(200)
+
+        assert (bots.row()["holder"], bots.row()["state"]) == ("a", "open")
 
     run(scenario, "discord")
 
