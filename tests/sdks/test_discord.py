@@ -449,6 +449,26 @@ def test_outage_that_has_ended_does_not_move_the_bot_later(restarts):
     run(scenario, "discord")
 
 
+def test_server_error_of_a_voice_connection_is_no_outage():
+    """discord.py opens those with the same HTTP session as the gateway."""
+    import aiohttp
+
+    async def scenario(bots):
+        clients = []
+        await serve(bots, lambda client, node: clients.append(client))
+        await bots.verify()
+        await bots.vendor.fail(502, path="/voice")
+        await asyncio.sleep(10)  # that has interrupted the gateway too, which resumes
+        with pytest.raises(aiohttp.WSServerHandshakeError, match="502"):
+            await clients[0].http.ws_connect(f"{bots.vendor.url}/voice")
+
+        await asyncio.sleep(200)
+
+        assert (bots.row()["holder"], bots.row()["state"], len(clients)) == ("a", "open", 1)
+
+    run(scenario, "discord")
+
+
 # --- listeners at the end of a run -----------------------------------------------------------------------------------
 
 
