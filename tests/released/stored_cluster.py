@@ -43,6 +43,7 @@ RELEASES = {
     "c070915": 9,
     "7d0dec8": 9,
     "8befec8": 9,
+    "4b8cc47": 9,
 }
 
 # In the archive, beside the directories: what the nodes showed just before they were killed.
