@@ -1,7 +1,8 @@
 """
 `Route`: the fields `proxy`, `tls_ca`, `tls_cert` and `tls_key`, which configure how a server is reached.
 
-In version 0.1.0 only websockets had `proxy` and `tls_ca`, so they are lenient for http_poll and webhook; see `table`.
+An app may already use the name `proxy` or `tls_ca` for its own data in a poll or a webhook. So an invalid value there
+only causes a warning; see `table`.
 """
 
 from __future__ import annotations
