@@ -158,3 +158,21 @@ async def test_late_save_does_not_overwrite_a_new_link(world):
     world.provider.respond, world.table.save = lose_the_lock, link_first
 
     assert (await world.token()).value == "new:access-1"
+
+
+@with_world
+async def test_refreshes_that_fill_all_slots_can_get_another_token(world):
+    """As in a token exchange, where each customer's refresh needs the app's own token."""
+
+    async def refresh(account, token):
+        if account != "ann":
+            await oauth.token("ann")
+        return world.provider.respond(token)
+
+    accounts = [f"customer-{number}" for number in range(40)]
+    world.table.rows |= {account: Grant(f"{account}:0") for account in accounts}
+    oauth = OAuth(world.table, refresh)
+
+    tokens = await asyncio.gather(*map(oauth.token, accounts))
+
+    assert all(world.provider.accepts(token.value) for token in tokens)
