@@ -6,7 +6,6 @@ PYDRM_SIMULATION=long runs more seeds, and PYDRM_SEEDS selects others, such as "
 
 from __future__ import annotations
 
-import os
 import re
 
 import pytest
@@ -15,13 +14,13 @@ from tests.consistency import plants
 from tests.consistency.history import Outcome
 from tests.consistency.runs import record
 from tests.released.stored_cluster import RELEASES
-from tests.seeds import seeds
+from tests.seeds import scaled, seeds
 from tests.simulation import plants as simulator_plants
 from tests.simulation.releases import Release
 
 pytestmark = [pytest.mark.slow, pytest.mark.pure]
 
-SEED_COUNT = 100 if os.environ.get("PYDRM_SIMULATION") == "long" else 3
+SEED_COUNT = scaled(3, 100)
 
 # For each planted fault: the faults that expose it, a seed that finds it, and how the checker describes it.
 SEARCHES = {

@@ -21,6 +21,7 @@ import pytest
 from pydrm.config.budget_limits import LIMITS
 from tests.limited.budgeted import GROUP, polls, run, websockets
 from tests.limited.provider import Bucket, now
+from tests.seeds import scaled
 
 # The accuracy of a rate that docs/rate-limits.md states: the excess of each node, in any interval.
 RATE_EXCESS_PER_NODE = 1
@@ -42,7 +43,7 @@ USED_UP_SESSIONS = "budget.sessions_used"
 # The period over which polls are counted.
 WINDOW_S = 30
 
-_SEEDS = os.environ.get("PYDRM_SEEDS") or ("0-199" if os.environ.get("PYDRM_SIMULATION") == "long" else "0-7")
+_SEEDS = os.environ.get("PYDRM_SEEDS") or f"0-{scaled(8, 200) - 1}"
 _FIRST, _, _LAST = _SEEDS.partition("-")
 SEEDS = range(int(_FIRST), int(_LAST or _FIRST) + 1)
 

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import re
 from collections import Counter
 from math import ceil
@@ -26,10 +25,11 @@ from pydrm.testing.ports import Ports
 from tests.matrix.sites import CALLBACKS, SITES
 from tests.matrix.third_party import RETRY_AFTER_S, SIGNING_KEY, ThirdParty
 from tests.real_kinds.cluster import run
+from tests.seeds import scaled
 
 pytestmark = pytest.mark.slow
 
-TROUBLE_S = 3600 if os.environ.get("PYDRM_SIMULATION") == "long" else 200
+TROUBLE_S = scaled(200, 3600)
 NODES = "abc"
 PASSWORD, PATH_TOKEN, QUERY_TOKEN, PAYLOAD = "made-up-password", "made4Up7ForThisTest", "made-up-key", "made-up-order"
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import os
 import re
 from collections import Counter
 from random import Random
@@ -13,11 +12,12 @@ import pytest
 
 from pydrm import Resource
 from pydrm.testing.simulation import SimulatedCluster
+from tests.seeds import scaled
 from tests.simulation.build import CLUSTERS, loads
 
 AFTER_S = 20.0
 SHARE = 6
-MANY = 50 if os.environ.get("PYDRM_SIMULATION") == "long" else 8
+MANY = scaled(8, 50)
 
 
 def made(nodes: int, workers: int) -> SimulatedCluster:
