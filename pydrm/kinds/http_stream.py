@@ -46,21 +46,25 @@ class HttpStream(DescribedResource):
         self,
         id: str,
         *,
+        # The request
         url: str,
         format: Literal["sse", "ndjson"] | None = None,
         method: Literal["GET", "POST"] | None = None,
         headers: Mapping[str, str] | None = None,
         body: Payload | None = None,
+        # Callbacks and messages
         on_message: str | None = None,
         on_connect: str | None = None,
         decode: Literal["text", "json"] | None = None,
         checkpoint_field: str | Sequence[str | int] | None = None,
         checkpoint_start: str | float | None = None,
+        # Timeouts and limits
         open_timeout: float | None = None,
         idle_timeout: SecondsOrOff | None = None,
         when_full: Literal["wait", "drop_oldest", "disconnect"] | None = None,
         queue: int | None = None,
         max_size: int | None = None,
+        # Connecting
         address_guard: bool | Sequence[str] | None = None,
         tls_ca: str | None = None,
         tls_cert: str | None = None,

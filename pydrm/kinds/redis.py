@@ -14,8 +14,8 @@ class RedisStream(DescribedResource):
     Args:
         url: `redis://`, `rediss://` (TLS), `redis+sentinel://` or `rediss+sentinel://`; a template.
         streams: One name or a list, at most 16; templates.
-        username: A template. Default: from the url.
-        password: A template. Default: from the url.
+        username: The user to log in as; a template. Default: from the url.
+        password: The password to log in with; a template. Default: from the url.
         start: Where to start without a saved position: "$" for new entries, "0" for the oldest, or an entry id to start
             after. Default: "$".
         on_message: The name of the callback. It gets an `Entry`: a `Message` with `data` (field names and values),
@@ -57,11 +57,11 @@ class RedisPubsub(DescribedResource):
 
     Args:
         url: `redis://`, `rediss://` (TLS), `redis+sentinel://` or `rediss+sentinel://`; a template.
-        username: A template. Default: from the url.
-        password: A template. Default: from the url.
-        channels: One or a list; templates. At least one channel, pattern or sharded channel is needed.
-        patterns: The same, for patterns.
-        sharded: The same, for sharded channels (Redis 7).
+        username: The user to log in as; a template. Default: from the url.
+        password: The password to log in with; a template. Default: from the url.
+        channels: One channel or a list; templates. At least one channel, pattern or sharded channel is needed.
+        patterns: One glob-style pattern of channel names, such as "orders.*", or a list; templates.
+        sharded: One sharded channel (Redis 7) or a list; templates.
         on_message: The name of the callback. It gets a `ChannelMessage`: a `Message` with `channel` and `pattern`.
         decode: "bytes", "text" or "json": the form of `data`. Default: "bytes".
         queue: The maximum number of messages waiting for the callback. On overflow, the oldest is dropped and counted,

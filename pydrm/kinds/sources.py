@@ -51,18 +51,19 @@ class HttpSource(DescribedResource):
     A list of resources fetched over HTTP.
 
     Args:
-        url: May contain `{id}`, `{node}`, `{token}` and secrets. A secret right after `=` is percent-encoded, apart
-            from each `%XX` in it.
+        url: The URL of the first page. It may contain `{id}`, `{node}`, `{token}` and secrets. A secret right after `=`
+            is percent-encoded, apart from each `%XX` in it.
         method: The method of the request. Default: "GET".
-        headers: May contain the same as `url`.
-        body: May contain secrets. A body that is not a string is sent as JSON.
+        headers: Additional headers. Values may contain `{id}`, `{node}`, `{token}` and secrets.
+        body: The body of the request, which may contain secrets. One that is not a string is sent as JSON.
         list: The path to the list in the response, such as "result.items". Not needed if the response is a list.
             Default: "data".
         next: The path to the next page in the response, such as "paging.next". If nothing is there, the list ends.
             Default: the `Link` header.
         cursor: The query parameter for the value at `next`, if that is not a URL.
-        format: As for files. Default: by content type or extension, or else "json".
-        encoding: As for files. Default: UTF-8, or else the response's charset.
+        format: "json", "jsonl", "yaml", "toml" or "csv". YAML requires the `yaml` extra.
+            Default: by content type or extension, or else "json".
+        encoding: The text encoding, such as "cp1252". Default: UTF-8, or else the response's charset.
         follow_redirects: Whether to follow redirects; credentials are not sent to another origin. Default: False.
         timeout: Timeout for each page, in seconds. Default: 10.
         max_bytes: The maximum decompressed size of all pages together. Default: 16 MiB.
@@ -83,20 +84,24 @@ class HttpSource(DescribedResource):
         self,
         id: str,
         *,
+        # The request
         url: str,
         method: str | None = None,
         headers: Mapping[str, str] | None = None,
         body: Payload | None = None,
+        # Reading the response
         list: str | None = None,
         next: str | None = None,
         cursor: str | None = None,
         format: Literal["json", "jsonl", "yaml", "toml", "csv"] | None = None,
         encoding: str | None = None,
+        # Redirects, limits and pages
         follow_redirects: bool | None = None,
         timeout: float | None = None,
         max_bytes: int | None = None,
         max_pages: int | None = None,
         trust_first_page: bool | None = None,
+        # TLS and proxy
         tls_ca: str | None = None,
         tls_cert: str | None = None,
         tls_key: str | None = None,
@@ -115,7 +120,7 @@ class FileSource(DescribedResource):
         list: The path to the list in the file. Not needed if the file is a list. Default: "data".
         format: "json", "jsonl", "yaml", "toml" or "csv". YAML requires the `yaml` extra.
             Default: by file extension.
-        encoding: Such as "cp1252". A byte order mark takes precedence. Default: UTF-8.
+        encoding: The text encoding, such as "cp1252". A byte order mark takes precedence. Default: UTF-8.
         max_bytes: The maximum size of the file. Default: 64 MiB.
     """
 
