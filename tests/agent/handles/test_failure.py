@@ -74,6 +74,13 @@ def test_least_waits_of_a_poll(attempt, interval_s, waits):
     assert found == waits
 
 
+@pytest.mark.parametrize("policy", [POLL, WEBHOOK], ids=["poll", "webhook"])
+def test_request_moves_only_after_a_status_that_may_depend_on_the_node(policy):
+    moving = [status for status in range(400, 600) if status != 410 and not decide(response(status), policy).stays]
+
+    assert moving == [403, 407, 451]
+
+
 def test_source_keeps_its_interval_after_a_rate_limit():
     assert decide(response(503, 2), SOURCE, interval_s=600).min_s == 600
 
