@@ -47,6 +47,15 @@ async def test_save_is_admitted_whatever_else_hangs():
     assert save.done()
 
 
+async def test_save_that_hangs_delays_no_load():
+    slots = Slots(1)
+    await ask(slots, APP, SAVE)
+
+    [load] = await ask(slots, LOAD)
+
+    assert load.done()
+
+
 async def test_free_slot_goes_to_the_highest_priority_and_then_in_order():
     slots, order = Slots(1), []
     await ask(slots, APP, NESTED, SAVE, SAVE)

@@ -6,7 +6,7 @@ psycopg's pool serves its callers in order, so a query first takes a slot here.
 
     Rule 1.  All queries share `max_size` slots, and the one with the highest priority gets the next.
     Rule 2.  While those are taken, each depth of nesting has a spare slot, so the innermost query can always run.
-    Rule 3.  `OAuth` has two spare slots, and only a save takes the second. So no grant waits for other refreshes.
+    Rule 3.  `OAuth` has one spare slot for saves, and one for all its steps. So saves keep up with new refreshes.
 """
 
 from __future__ import annotations
@@ -16,9 +16,14 @@ from collections import Counter, defaultdict, deque
 
 from pydrm.integrations._priority import Level, Priority
 
-# Whether a group of slots is for `OAuth`, and for which depth.
-Group = tuple[bool, int]
-SHARED: Group = (False, 0)
+# A group of slots is named after the lowest priority that may use it.
+SHARED = Priority()
+_SPARES = {
+    Level.APP: [Level.APP],
+    Level.LOAD: [Level.LOAD],
+    Level.LOCK: [Level.LOAD],
+    Level.SAVE: [Level.SAVE, Level.LOAD],
+}
 
 
 class Slots:
@@ -26,17 +31,17 @@ class Slots:
 
     def __init__(self, shared: int) -> None:
         self._shared = shared
-        self._taken: Counter[Group] = Counter()
-        self._waiting: defaultdict[Priority, deque[asyncio.Future[Group]]] = defaultdict(deque)
+        self._taken: Counter[Priority] = Counter()
+        self._waiting: defaultdict[Priority, deque[asyncio.Future[Priority]]] = defaultdict(deque)
 
     @property
     def needed(self) -> int:
         """The number of connections for all shared slots, and the spare ones that are taken."""
         return self._shared + self._taken.total() - self._taken[SHARED]
 
-    async def take(self, priority: Priority) -> Group:
+    async def take(self, priority: Priority) -> Priority:
         """Wait for a slot, and return its group, which the caller must `release`."""
-        admitted: asyncio.Future[Group] = asyncio.get_running_loop().create_future()
+        admitted: asyncio.Future[Priority] = asyncio.get_running_loop().create_future()
         self._waiting[priority].append(admitted)
         self._admit()
         try:
@@ -46,7 +51,7 @@ class Slots:
                 self.release(admitted.result())
             raise
 
-    def release(self, group: Group) -> None:
+    def release(self, group: Priority) -> None:
         self._taken[group] -= 1
         self._admit()
 
@@ -60,8 +65,8 @@ class Slots:
                     queue[0].set_result(group)
                 queue.popleft()
 
-    def _free_group(self, priority: Priority) -> Group | None:
+    def _free_group(self, priority: Priority) -> Priority | None:
         if self._taken[SHARED] < self._shared:
             return SHARED
-        own = (priority.level > Level.APP, priority.depth)
-        return own if own != SHARED and self._taken[own] < (2 if priority.level == Level.SAVE else 1) else None
+        spares = (Priority(level, priority.depth) for level in _SPARES[priority.level])
+        return next((group for group in spares if group != SHARED and not self._taken[group]), None)
