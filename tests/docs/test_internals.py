@@ -14,8 +14,7 @@ INTERNALS = (ROOT / "docs/development/internals.md").read_text()
 @pytest.mark.parametrize(
     ("page", "folders"),
     [
-        ("docs/development/internals.md", ["", "pydrm", "pydrm/agent/handles"]),
-        ("docs/decisions/0047-outages.md", ["", "pydrm", "pydrm/agent"]),
+        ("docs/development/internals.md", ["", "pydrm", "pydrm/agent", "pydrm/agent/handles"]),
         ("CONTRIBUTING.md", ["", "pydrm"]),
     ],
 )

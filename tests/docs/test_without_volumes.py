@@ -1,4 +1,4 @@
-"""The commands of "Deploy without volumes" form a cluster of real processes, and recover it."""
+"""The commands of "Deploy identical replicas" form a cluster of real processes, and recover it."""
 
 from __future__ import annotations
 
