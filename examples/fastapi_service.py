@@ -61,8 +61,8 @@ def prices() -> sqlite3.Connection:
 # If the database is locked or the event cannot be published, the price is retried instead of dropped.
 @drm.on_message("price", on_error="retry")
 async def on_price(message: Message) -> None:
-    if "price" not in message.data:
-        raise Permanent("no price")  # skips this message, which would otherwise be retried forever
+    if "price" not in message.data or "time" not in message.data:
+        raise Permanent("no price or time")  # skips this message, which would otherwise be retried forever
     symbol, price = message.resource.id, message.data["price"]
     with closing(prices()) as database, database:
         # The fencing token rejects late writes from a previous holder that was frozen.
@@ -73,9 +73,10 @@ async def on_price(message: Message) -> None:
             (symbol, price, message.token),
         )
     if price % 100 == 0:
-        # Each webhook for the topic gets it, once for each price.
+        # The symbol stays out of the topic, where a dot as in "BRK.B" would start another word.
         body = {"type": "price.reached", "timestamp": datetime.now(UTC), "data": {"symbol": symbol, "price": price}}
-        await message.publish(f"price.{symbol}", body, event_id=event_id("price.reached", symbol, price))
+        # A retry has the same id. The price wouldn't do as the id, because it can be reached again.
+        await message.publish("price.reached", body, event_id=event_id("price.reached", symbol, message.data["time"]))
 
 
 @asynccontextmanager
@@ -153,6 +154,6 @@ async def exchange(connection: WebSocket, symbol: str) -> None:
 
     listener = asyncio.create_task(listen())
     while not listener.done():
-        await connection.send_json({"symbol": symbol, "price": price})
+        await connection.send_json({"symbol": symbol, "price": price, "time": datetime.now(UTC).isoformat()})
         price += step
         await asyncio.sleep(0.1)

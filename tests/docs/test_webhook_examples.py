@@ -97,12 +97,13 @@ def test_receiver_gets_a_price_with_its_symbol(monkeypatch, tmp_path, pydrm_mess
         await drm.add(hook(receiver, topics="price.*", ordered=True))
         with pytest.raises(Permanent):
             await service.on_price(pydrm_message({"type": "heartbeat"}))
-        for symbol in ("btc", "eth"):
-            await service.on_price(pydrm_message({"price": 100}, id=symbol))
+        # A repeated message, a price that is reached again, and a symbol with a dot.
+        for symbol, time in [("btc", 1), ("btc", 1), ("btc", 2), ("brk.b", 1)]:
+            await service.on_price(pydrm_message({"price": 100, "time": time}, id=symbol))
         await delivered(drm)
 
         events = [(event["type"], event["data"]) for event in map(verified, receiver.received)]
-        assert events == [("price.reached", {"symbol": symbol, "price": 100}) for symbol in ("btc", "eth")]
+        assert events == [("price.reached", {"symbol": symbol, "price": 100}) for symbol in ("btc", "btc", "brk.b")]
 
     run(scenario)
 

@@ -120,7 +120,7 @@ async def test_every_replica_of_the_web_service_shows_each_latest_price(cluster,
     async def exchange(request):
         await (socket := web.WebSocketResponse()).prepare(request)
         prices[symbol := request.path.strip("/")] += 1
-        await socket.send_json({"price": prices[symbol]})
+        await socket.send_json({"price": prices[symbol], "time": prices[symbol]})
         await socket.receive()
         return socket
 
