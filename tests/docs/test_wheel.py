@@ -23,6 +23,7 @@ def test_the_wheel_carries_the_pages_and_the_files_of_the_admin_page(
 
     [wheel] = tmp_path.glob("*.whl")
     names = zipfile.ZipFile(wheel).namelist()
+    pages = {f"pydrm/{page.relative_to(tmp_path / 'source')}" for page in (tmp_path / "source/docs").rglob("*.md")}
 
-    assert {"pydrm/docs/limits.md", "pydrm/docs/decisions/0014-leases.md", "pydrm/admin/page/main.js"} <= set(names)
+    assert {"pydrm/docs/reference/oauth.md", "pydrm/admin/page/main.js", *pages} <= set(names)
     assert zipfile.ZipFile(wheel).read("pydrm/docs/changes.md") == (tmp_path / "source/CHANGELOG.md").read_bytes()
