@@ -1,0 +1,161 @@
+"""`request_token` at an endpoint that sends too much, too slowly, or in an unusual form."""
+
+import asyncio
+import contextlib
+import gzip
+import json
+import tracemalloc
+import zlib
+
+import pytest
+
+from pydrm import Temporary
+from pydrm.integrations.oauth import Grant, endpoint, request_token
+from pydrm.integrations.oauth.endpoint import ResponseLost, next_grant
+
+pytestmark = pytest.mark.anyio
+
+MIB = 2**20
+OK = b"HTTP/1.1 200 OK\r\n"
+CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n"
+TOKEN = b'{"access_token": "a"}'
+# Far more than the limit and the buffers of both sockets.
+SENT_MAX = 64 * MIB
+
+
+@pytest.fixture
+def anyio_backend():
+    return "asyncio"
+
+
+class Server:
+    """Sends *start*, and then repeats *rest* until the client disconnects. If that is None, it stays silent."""
+
+    def __init__(self, start, rest=b""):
+        self._start, self._rest = start, rest
+        self._has_ended = asyncio.Event()
+        self.requests, self.sent = [], 0
+
+    async def request_token(self, **options):
+        async with await asyncio.start_server(self._respond, "127.0.0.1", 0) as server:
+            try:
+                return await request_token(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}", **options)
+            finally:
+                if self.requests:
+                    await self._has_ended.wait()
+
+    async def _respond(self, reader, writer):
+        with contextlib.closing(writer), contextlib.suppress(OSError, EOFError):
+            self.requests.append(await reader.readuntil(b"\r\n\r\n"))
+            writer.write(self._start)
+            while self._rest and self.sent < SENT_MAX:
+                writer.write(data := self._rest * (2**16 // len(self._rest)))
+                self.sent += len(data)
+                await writer.drain()
+            if self._rest is None:
+                await reader.read()
+        self._has_ended.set()
+
+
+ENDLESS = {
+    "body": (OK + b"\r\n", b" "),
+    "body after a token": (OK + b"\r\n" + TOKEN, b" "),
+    "body with a length": (OK + b"Content-Length: 9999999999\r\n\r\n", b" "),
+    "chunks": (CHUNKED, b"100\r\n" + b" " * 256 + b"\r\n"),
+    "chunk extension": (CHUNKED + b"1;", b"a"),
+    "informational responses": (b"", b"HTTP/1.1 103 Early Hints\r\nLink: " + b"a" * 200 + b"\r\n\r\n"),
+    "empty lines": (b"", b"\r\n"),
+}
+# Some versions of aiohttp reject these themselves, with another message.
+ENDLESS_FIELDS = {
+    "headers": (OK, b"a: b\r\n"),
+    "trailers": (CHUNKED + b"0\r\n", b"a: b\r\n"),
+    "header": (OK + b"a: ", b"b"),
+}
+
+
+@pytest.mark.parametrize("shape", ENDLESS | ENDLESS_FIELDS)
+async def test_endless_response_is_abandoned(shape):
+    server = Server(*(ENDLESS | ENDLESS_FIELDS)[shape])
+
+    with pytest.raises(ResponseLost, match="larger than 1 MiB" if shape in ENDLESS else None):
+        await server.request_token()
+
+    assert server.sent < SENT_MAX
+
+
+@pytest.mark.parametrize("status", [307, 400])
+async def test_endless_body_of_a_redirect_or_a_rejection_is_abandoned(status):
+    server = Server(b"HTTP/1.1 %d No\r\nLocation: /\r\n\r\n" % status, b" ")
+
+    with pytest.raises(Temporary, match="larger than 1 MiB"):
+        await server.request_token()
+
+    assert (len(server.requests), server.sent < SENT_MAX) == (1, True)
+
+
+@pytest.mark.parametrize("rest", [b" ", b"", None], ids=["endless", "truncated", "stalled"])
+async def test_outage_keeps_its_delay_whatever_its_body(rest):
+    server = Server(b"HTTP/1.1 503 No\r\nRetry-After: 7\r\nContent-Length: 9999999999\r\n\r\n", rest)
+
+    with pytest.raises(Temporary, match="HTTP 503") as raised:
+        await server.request_token()
+
+    assert raised.value.delay == 7
+
+
+async def test_timeout_covers_the_body(monkeypatch):
+    monkeypatch.setattr(endpoint, "REQUEST_S", 0.1)
+
+    with pytest.raises(ResponseLost, match="TimeoutError"):
+        await Server(OK + b"\r\n{", None).request_token()
+
+
+async def test_compressed_response_is_only_decompressed_up_to_the_limit():
+    server = Server(OK + b"Content-Encoding: gzip\r\n\r\n" + gzip.compress(b" " * 24 * MIB, 1))
+    tracemalloc.start()
+    try:
+        with pytest.raises(ResponseLost, match="larger than 1 MiB"):
+            await server.request_token()
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+
+    assert peak < 12 * MIB
+
+
+async def test_compression_is_never_offered():
+    await (server := Server(OK + b"\r\n" + TOKEN)).request_token(headers={"accept-encoding": "br"})
+
+    lines = server.requests[0].lower().splitlines()
+    assert [line for line in lines if line.startswith(b"accept-encoding")] == [b"accept-encoding: identity"]
+
+
+UNUSUAL = {
+    "gzip": OK + b"Content-Encoding: gzip\r\n\r\n" + gzip.compress(TOKEN),
+    "deflate": OK + b"Content-Encoding: deflate\r\n\r\n" + zlib.compress(TOKEN),
+    "early hints": b"HTTP/1.1 103 Early Hints\r\n\r\n" * 3 + OK + b"\r\n" + TOKEN,
+    "exactly the limit": (OK + b"\r\n" + TOKEN).ljust(MIB),
+}
+
+
+@pytest.mark.parametrize("shape", UNUSUAL)
+async def test_unusual_response_keeps_its_token(shape):
+    assert await Server(UNUSUAL[shape]).request_token() == json.loads(TOKEN)
+
+
+async def test_deeply_nested_body_is_not_json():
+    with pytest.raises(ResponseLost, match="without JSON"):
+        await Server(OK + b"\r\n" + b"[" * 500_000).request_token()
+
+
+@pytest.mark.parametrize("response", [{"error": "a" * 10_000}, {"a" * 10_000: 1}], ids=["code", "key"])
+def test_error_quotes_only_the_start_of_a_response(response):
+    with pytest.raises(Temporary, match="no access token") as raised:
+        next_grant(Grant("r"), response, 0)
+
+    assert len(str(raised.value)) < 400
+
+
+def test_lifetime_that_is_too_large_for_a_float_keeps_the_token():
+    assert next_grant(Grant("r"), {"access_token": "a", "expires_in": 10**400}, 0) == Grant("r", "a", 3600)
