@@ -238,7 +238,7 @@ async def test_dropped_connections_return_without_the_delisted_symbols(cluster, 
     await app.exchange.trade("S39")
     await until(lambda: app.stored)
 
-    logged = {record.getMessage() for record in cluster.records if record.name == "root"}
+    logged = {record.getMessage() for record in cluster.records if record.name == "symbols"}
     assert logged == {f"skipping {symbol}: delisted" for symbol in numbered(delisted)}
     assert app.exchange.violations == 0
 
