@@ -76,6 +76,11 @@ class App:
         async with self.database.transaction():
             await self.write_and_query(number)
 
+    async def write_and_lock_grant(self, number):
+        async with self.database.transaction() as connection:
+            await connection.execute("select from grants where account = 'busy' for share")
+            await connection.execute(INSERT, [number])
+
     async def write_after_block(self, number):
         async with self.database.transaction():
             task = asyncio.create_task(self.write_and_query(number))
@@ -92,7 +97,7 @@ async def run(url, seed):
     with psycopg.connect(url, autocommit=True) as connection:
         admin = Admin(connection)
         admin.execute(f"drop table if exists events, grants; create table events (number int); {TABLE}")
-        for account in ACCOUNTS:
+        for account in [*ACCOUNTS, "busy"]:
             admin.execute("insert into grants (account, refresh_token) values (%s, %s)", [account, f"{account}:0"])
         async with Database(url, max_size=max_size) as database:
             app = App(database, refresh_queries=chance.random() < 0.5)
@@ -107,10 +112,13 @@ async def run(url, seed):
                         return_when=asyncio.FIRST_COMPLETED,
                     )
                     waiting.cancel()
+                    busy = asyncio.create_task(is_served(app, "busy"))  # its row may be locked
                     if chance.random() < 0.7 and not await are_refreshed(app, admin):
                         problems.add("grants")
                 if any(isinstance(one, Exception) for one in await asyncio.gather(*writes, return_exceptions=True)):
                     problems.add("writes")
+                if not await busy:
+                    problems.add("grants")
                 written += len(writes)
                 if problems:
                     break
@@ -123,15 +131,16 @@ async def run(url, seed):
     return problems
 
 
-async def are_refreshed(app, admin):
-    async def is_served(account):
-        with contextlib.suppress(Temporary):
-            return app.provider.accepts((await app.oauth.token(account, timeout=PATIENCE_S)).value)
+async def is_served(app, account):
+    with contextlib.suppress(Temporary):
+        return app.provider.accepts((await app.oauth.token(account, timeout=PATIENCE_S)).value)
 
-    if not all(await asyncio.gather(*map(is_served, ACCOUNTS))):
+
+async def are_refreshed(app, admin):
+    if not all(await asyncio.gather(*(is_served(app, account) for account in ACCOUNTS))):
         return False
     newest = [f"{account}:{app.provider.numbers[account]}" for account in ACCOUNTS]
-    return admin.column("select refresh_token from grants order by account") == newest
+    return admin.column("select refresh_token from grants where account <> 'busy' order by account") == newest
 
 
 async def drop_idle_connections(database, admin):

@@ -32,17 +32,17 @@ class Slots:
     def __init__(self, shared: int) -> None:
         self._shared = shared
         self._taken: Counter[Priority] = Counter()
-        self._waiting: defaultdict[Priority, deque[asyncio.Future[Priority]]] = defaultdict(deque)
+        self._waiting: defaultdict[tuple[Priority, bool], deque[asyncio.Future[Priority]]] = defaultdict(deque)
 
     @property
     def needed(self) -> int:
         """The number of connections for all shared slots, and the spare ones that are taken."""
         return self._shared + self._taken.total() - self._taken[SHARED]
 
-    async def take(self, priority: Priority) -> Priority:
+    async def take(self, priority: Priority, may_use_spare: bool = True) -> Priority:
         """Wait for a slot, and return its group, which the caller must `release`."""
         admitted: asyncio.Future[Priority] = asyncio.get_running_loop().create_future()
-        self._waiting[priority].append(admitted)
+        self._waiting[priority, may_use_spare].append(admitted)
         self._admit()
         try:
             return await admitted
@@ -56,17 +56,17 @@ class Slots:
         self._admit()
 
     def _admit(self) -> None:
-        for priority, queue in sorted(self._waiting.items(), reverse=True):
+        for key, queue in sorted(self._waiting.items(), reverse=True):
             while queue:
                 if not queue[0].cancelled():
-                    if (group := self._free_group(priority)) is None:
+                    if (group := self._free_group(*key)) is None:
                         break
                     self._taken[group] += 1
                     queue[0].set_result(group)
                 queue.popleft()
 
-    def _free_group(self, priority: Priority) -> Priority | None:
+    def _free_group(self, priority: Priority, may_use_spare: bool) -> Priority | None:
         if self._taken[SHARED] < self._shared:
             return SHARED
-        spares = (Priority(level, priority.depth) for level in _SPARES[priority.level])
+        spares = (Priority(level, priority.depth) for level in _SPARES[priority.level] if may_use_spare)
         return next((group for group in spares if group != SHARED and not self._taken[group]), None)
