@@ -1,5 +1,5 @@
 """
-Selects the texts in a hook's values and messages that may be credentials. Pure. Decision 0020 states these rules.
+Selects the texts in a hook's values and messages that may be credentials. Pure. See docs/reference/secrets.md.
 
     Rule 1.  In what a hook sets, or sends during a login, any value may be one. Only a message's purpose and the plain
              words of a longer text, such as a query, are not.

@@ -58,7 +58,7 @@ def run(case: Case, versions: Sequence[Version] = (CURRENT,)) -> Result:
 
 
 def unexplained(case: Case, result: Result) -> list[str]:
-    """Return the violations that no case in docs/decisions/0051-slow-nodes.md accounts for."""
+    """Return the violations that no case in docs/reference/cluster.md accounts for."""
     allowed = set()
     if case.fault in ("lossy", "apply", "flapping"):
         allowed |= {"closed", "suspects"}
