@@ -56,7 +56,7 @@ async def test_save_that_hangs_delays_no_load():
     assert load.done()
 
 
-async def test_free_slot_goes_to_the_highest_priority_and_then_in_order():
+async def test_free_slot_goes_to_refreshes_then_to_nested_queries_and_then_in_order():
     slots, order = Slots(1), []
     await ask(slots, APP, NESTED, SAVE, SAVE)
     for number, task in enumerate(await ask(slots, APP, NESTED, LOAD, APP, SAVE, LOCK, SAVE)):
@@ -66,7 +66,7 @@ async def test_free_slot_goes_to_the_highest_priority_and_then_in_order():
         slots.release(SHARED)
         await asyncio.sleep(0)
 
-    assert order == [4, 6, 5, 2, 1, 0, 3]
+    assert order == [4, 6, 5, 1, 0, 2, 3]
 
 
 @pytest.mark.parametrize("seed", range(5))
