@@ -134,6 +134,7 @@ async def test_compression_is_never_offered():
 UNUSUAL = {
     "gzip": OK + b"Content-Encoding: gzip\r\n\r\n" + gzip.compress(TOKEN),
     "deflate": OK + b"Content-Encoding: deflate\r\n\r\n" + zlib.compress(TOKEN),
+    "raw deflate": OK + b"Content-Encoding: deflate\r\n\r\n" + zlib.compress(TOKEN, wbits=-zlib.MAX_WBITS),
     "early hints": b"HTTP/1.1 103 Early Hints\r\n\r\n" * 3 + OK + b"\r\n" + TOKEN,
     "exactly the limit": (OK + b"\r\n" + TOKEN).ljust(MIB),
 }

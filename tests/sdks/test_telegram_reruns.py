@@ -160,3 +160,20 @@ def test_bot_with_aiogram_dialog_moves_back():
         assert (bots.stored, bots.cluster.logged("resource.remark")) == (["ann 1", "ann 2"], [])
 
     run(scenario, "aiogram")
+
+
+def test_data_that_a_persistences_constructor_has_loaded_is_kept(tmp_path):
+    from telegram.ext import Application, PicklePersistence
+
+    from pydrm.integrations.telegram import _forget_earlier_runs
+
+    class Downloaded(PicklePersistence):
+        def __init__(self):
+            super().__init__(tmp_path / "state")
+            self.bot_data = {"plan": "paid"}
+
+    application = Application.builder().token("1:ann").persistence(Downloaded()).build()
+
+    _forget_earlier_runs(application)
+
+    assert asyncio.run(application.persistence.get_bot_data()) == {"plan": "paid"}
