@@ -44,6 +44,7 @@ RELEASES = {
     "7d0dec8": 9,
     "8befec8": 9,
     "4b8cc47": 9,
+    "132d175": 9,
 }
 
 # In the archive, beside the directories: what the nodes showed just before they were killed.
