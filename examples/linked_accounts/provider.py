@@ -1,16 +1,22 @@
 """
 A fake provider with OAuth and a resumable event stream, and the customers' webhook receivers. It records what it sees.
 
-`python provider.py` serves it on port 9000, with one event per second for each connected account.
+`python provider.py [PORT]` serves it, by default on 9000, with one event per second for each connected account.
 """
 
 import asyncio
+import base64
 import contextlib
+import hashlib
 import secrets
+import sys
 import time
 from collections import Counter, defaultdict
 
 from aiohttp import web
+from yarl import URL
+
+CLIENT = "Basic " + base64.b64encode(b"demo:demo").decode()
 
 
 class Provider:
@@ -26,6 +32,8 @@ class Provider:
         self.revoked, self.rate_limited, self.dead_receivers = set(), set(), set()
         self.outage = None  # "fails" or "hangs", for all new requests
         self.grace_period = 0  # how long a refresh token still works after its first use, in seconds
+        self.user = 1  # the account that is logged in at the provider; None denies access
+        self._codes = {}  # the account and the authorization request of each
         self._used_at = {}  # by refresh token
         self._tokens = {}
         self._wakeups = defaultdict(set)
@@ -33,6 +41,7 @@ class Provider:
     @contextlib.asynccontextmanager
     async def serve(self, port=0):
         app = web.Application(middlewares=[self._disrupt])
+        app.router.add_get("/authorize", self._authorize)
         app.router.add_post("/token", self._token)
         app.router.add_get("/stream", self._stream)
         app.router.add_post("/receivers/{account}", self._receive)
@@ -62,17 +71,45 @@ class Provider:
             await asyncio.sleep(0.1)
         return web.Response(status=500) if self.outage else await handler(request)
 
+    async def _authorize(self, request):
+        """Send the browser back at once. A real provider first shows its login and consent pages."""
+        result = {"error": "access_denied"}
+        if self.user is not None:
+            result = {"code": secrets.token_hex()}
+            self._codes[result["code"]] = self.user, request.query
+        raise web.HTTPSeeOther(URL(request.query["redirect_uri"]).update_query(state=request.query["state"], **result))
+
     async def _token(self, request):
+        form = await request.post()
+        if form["grant_type"] == "refresh_token":
+            return self._refresh(form["refresh_token"])
+        if request.headers.get("Authorization") != CLIENT:
+            return web.json_response({"error": "invalid_client"}, status=401)
+        return self._exchange(form)
+
+    def _exchange(self, form):
+        """Accept a code once, with the PKCE verifier and the redirect URI of its request."""
+        account, asked = self._codes.pop(form["code"], (None, {}))
+        digest = hashlib.sha256(form["code_verifier"].encode()).digest()
+        challenge = base64.urlsafe_b64encode(digest).decode().rstrip("=")
+        if (challenge, form["redirect_uri"]) != (asked.get("code_challenge"), asked.get("redirect_uri")):
+            return web.json_response({"error": "invalid_grant"}, status=400)
+        return self._issue_tokens(account)
+
+    def _refresh(self, old):
         """Accept any unused "refresh-ACCOUNT" or "refresh-ACCOUNT-SUFFIX", and replace it."""
-        old, now = (await request.post())["refresh_token"], time.monotonic()
+        now = time.monotonic()
         account = int(old.split("-")[1])
         is_spent = old in self._used_at and now >= self._used_at[old] + self.grace_period
         if is_spent or account in self.revoked:
             self.rejections[account].append(400)
             return web.json_response({"error": "invalid_grant"}, status=400)
         self._used_at.setdefault(old, now)
+        return self._issue_tokens(account)
+
+    def _issue_tokens(self, account):
         token, new = secrets.token_hex(), f"refresh-{account}-{secrets.token_hex()}"
-        self._tokens[token] = account, now + self.lifetimes[account]
+        self._tokens[token] = account, time.monotonic() + self.lifetimes[account]
         return web.json_response({"access_token": token, "expires_in": self.lifetimes[account], "refresh_token": new})
 
     async def _stream(self, request):
@@ -128,7 +165,7 @@ class Provider:
 
 
 async def main():
-    async with Provider().serve(9000) as provider:
+    async with Provider().serve(int(sys.argv[1]) if sys.argv[1:] else 9000) as provider:
         while True:
             await asyncio.sleep(1)
             for account in [account for account, sockets in provider.sockets.items() if sockets]:

@@ -1,20 +1,36 @@
+-- Customers who are at the provider, and haven't returned yet.
+create table authorizations (
+    state text primary key,
+    verifier text not null,
+    account bigint not null,
+    webhook_url text not null,
+    webhook_secret text not null,
+    expires_at timestamptz not null default now() + interval '10 minutes'
+);
+
 create table links (
     account bigint primary key,
     refresh_token text not null,
     webhook_url text not null,
     webhook_secret text not null,
-    position bigint not null default 0, -- the sequence number of the newest stored event
-    fence bigint not null default 0, -- the highest fencing token that has stored one
-    linked_with text, -- the refresh token of the latest PUT, which the provider may have replaced since
-    version bigint not null default 1, -- incremented by a PUT with a new token, so that the link logs in again
+    linked_with text, -- the grant's first refresh token
+    version bigint not null default 1, -- incremented for each new grant
     access_token text not null default '',
     expires_at double precision not null default 0,
-    locked_until timestamptz not null default 'epoch' -- set while one resource refreshes the token
+    locked_until timestamptz not null default 'epoch' -- set during a refresh
 );
 
--- `Streams` finds each position by the resource's id. With a view, it is deleted together with its link.
-create view streams as select 'link-' || account::text as id, position, fence from links;
-create unique index on links (('link-' || account::text));
+-- Not in `links`, because an event that waits for a migration keeps this row locked,
+-- and would block the account's new tokens.
+create table streams (
+    id text primary key, -- the resource's id, 'link-ACCOUNT'
+    position bigint not null, -- the sequence number of the newest stored event
+    fence bigint not null, -- the highest fencing token that has stored one
+    account bigint generated always as (substr(id, 6)::bigint) stored
+        references links on delete cascade
+);
+
+create index on streams (account);
 
 create table events (
     id bigint generated always as identity primary key,

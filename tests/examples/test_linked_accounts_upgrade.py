@@ -25,7 +25,7 @@ def released(name):
 @pytest.mark.slow
 def test_deploy_and_rollback_keep_positions_tokens_and_definitions(tmp_path, monkeypatch):
     old, new, schema = released("app.py"), (ROOT / EXAMPLE / "app.py").read_text(), released("schema.sql")
-    upgrade = re.search(r"create view streams.*\n.*", (ROOT / EXAMPLE / "schema.sql").read_text())[0]
+    upgrade = re.search(r"create view streams.*\n.*", (ROOT / EXAMPLE / "README.md").read_text())[0]
 
     async def serve_one_event(provider, code):
         exec(code, app := {"__name__": "app"})

@@ -46,7 +46,7 @@ def test_warning_is_noticed(tmp_path, code):
 
 
 @pytest.mark.slow
-def test_linked_accounts_follows_its_readme_without_a_warning(tmp_path):
+def test_linked_accounts_runs_without_a_warning(tmp_path):
     """Its acceptance test has customers that fail from the start."""
     example = EXAMPLES / "linked_accounts"
 
