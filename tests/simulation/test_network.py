@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 from random import Random
 
+import pytest
+
 from pydrm.testing.simulation.host import SimHost
-from pydrm.testing.simulation.network import SimNetwork
+from pydrm.testing.simulation.network import _IN_FLIGHT_BYTES_MAX, SimNetwork
 from pydrm.testing.simulation.scheduler import Scheduler
 
 
@@ -129,6 +131,55 @@ def test_killed_process_flushes_its_socket_and_a_dead_host_sends_nothing():
 
         assert ear.text == text
         assert ear.over is not power
+
+
+@pytest.mark.parametrize("obstacle", ["narrow", "cut", "frozen"])
+def test_write_buffer_holds_what_exceeds_the_bytes_in_flight(obstacle: str):
+    network, _, b, transport, ear = connected()
+    match obstacle:
+        case "narrow":
+            network._sending_s = lambda source, target, size: 100 * size / _IN_FLIGHT_BYTES_MAX
+        case "cut":
+            network.cut("a", "b")
+        case "frozen":
+            b.pause()
+
+    transport.write(bytes(_IN_FLIGHT_BYTES_MAX - 1))
+    assert transport.get_write_buffer_size() == 0
+    transport.write(b"last")
+    SCHEDULER.run_until(2.0)
+    assert transport.get_write_buffer_size() == 3
+
+    network.heal("a", "b")
+    b.resume()
+    SCHEDULER.run_until(200.0)
+    assert transport.get_write_buffer_size() == 0
+    assert ear.text[_IN_FLIGHT_BYTES_MAX - 1 :] == b"last"
+
+
+@pytest.mark.parametrize(("ending", "rest"), [("close", b"last"), ("abort", b""), ("kill", b"")])
+def test_only_a_graceful_close_flushes_the_write_buffer(ending: str, rest: bytes):
+    _, a, _, transport, ear = connected()
+
+    transport.write(bytes(_IN_FLIGHT_BYTES_MAX) + b"last")
+    {"close": transport.close, "abort": transport.abort, "kill": a.kill}[ending]()
+    SCHEDULER.run_until(2.0)
+
+    assert (len(ear.text), ear.text.lstrip(b"\0")) == (_IN_FLIGHT_BYTES_MAX + len(rest), rest)
+    assert ear.over
+
+
+def test_frozen_process_does_not_empty_its_write_buffer():
+    _, a, _, transport, ear = connected()
+
+    transport.write(bytes(_IN_FLIGHT_BYTES_MAX) + b"last")
+    a.pause()
+    SCHEDULER.run_until(2.0)
+    assert len(ear.text) == _IN_FLIGHT_BYTES_MAX
+
+    a.resume()
+    SCHEDULER.run_until(3.0)
+    assert ear.text.endswith(b"last")
 
 
 def test_overlapping_host_stalls_end_at_the_later_time():

@@ -6,6 +6,9 @@ A stream either delivers all bytes in order or breaks. Data arrives in chunks of
 Each direction between two hosts can be cut independently. Data sent during a cut is queued, as if TCP retransmitted it.
 It arrives in one burst when the link heals, even if the sender has since closed the stream and opened another. A killed
 process resets its streams. A host that loses power sends nothing, not even a refusal.
+
+Bytes are in flight until the receiving process has read them, and the sockets hold only so many. The rest waits in the
+sender's write buffer, whether the link is narrow or cut or the receiver is frozen. An abort or a kill discards it.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ __all__ = ["SimNetwork"]
 
 _LATENCY_S = 0.0002
 _TORN_FRACTION = 0.02
+_IN_FLIGHT_BYTES_MAX = 4 * 1024 * 1024  # the largest send buffer of a socket on Linux, by default
 
 
 class SimNetwork:
@@ -206,6 +210,8 @@ class _End(asyncio.Transport):
         self._number = number
         self._closing = False
         self._sent_at = self._arrives_at = 0.0
+        self._write_buffer = bytearray()
+        self._in_flight_bytes = 0
         self._stalled: list[bytes | None] = []
         self._early: list[bytes | None] = []
 
@@ -217,15 +223,18 @@ class _End(asyncio.Transport):
 
     def write(self, data: Any) -> None:
         if not self._closing:
-            self.send(bytes(data))
+            self._write_buffer += data
+            self._fill_socket()
 
     def close(self) -> None:
         if not self._closing:
+            self._send_buffered(len(self._write_buffer))
             self.send(None)
             self.lose(None)
 
     def abort(self) -> None:
         if not self._closing:
+            self._write_buffer.clear()
             self._stalled.clear()
             self.close()
 
@@ -233,7 +242,7 @@ class _End(asyncio.Transport):
         return self._closing
 
     def get_write_buffer_size(self) -> int:
-        return sum(len(data) for data in self._stalled if data)
+        return len(self._write_buffer)
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         return (self.peer.host.name, 0) if name == "peername" else default
@@ -253,6 +262,21 @@ class _End(asyncio.Transport):
             self._stalled.append(data)
         else:
             self._transmit(data)
+
+    def _fill_socket(self) -> None:
+        if not self._closing:
+            self._send_buffered(_IN_FLIGHT_BYTES_MAX - self._in_flight_bytes)
+
+    def _send_buffered(self, bytes_max: int) -> None:
+        if data := bytes(self._write_buffer[:bytes_max]):
+            del self._write_buffer[:bytes_max]
+            self._in_flight_bytes += len(data)
+            self.send(data)
+
+    def _was_read(self, size: int) -> None:
+        self._in_flight_bytes -= size
+        if self._write_buffer:
+            self.loop.call_soon(self._fill_socket)  # a frozen process doesn't empty its buffer
 
     def _transmit(self, data: bytes | None) -> None:
         piece = self._stream.network.torn_at(len(data or b""))
@@ -302,6 +326,7 @@ class _End(asyncio.Transport):
         if data is None:
             self.lose(None)
         else:
+            self.peer._was_read(len(data))
             self.protocol.data_received(data)
 
     def receive_early(self) -> None:
