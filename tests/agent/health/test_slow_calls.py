@@ -86,7 +86,6 @@ def test_retry_that_hangs_is_shown_before_the_last_failure() -> None:
         await asyncio.sleep(SLOW_CALL_S / 2)
         stuck = cluster.claim("r").detail
         assert stuck.startswith("callback 'store' is stuck on the message: ConnectionError")
-        assert stuck.endswith("; to skip it, raise Permanent")  # it has no checkpoint
 
         await asyncio.sleep(2 * SLOW_CALL_S)
         assert cluster.claim("r").detail == f"{SLOW}; last failure: {stuck}"

@@ -8,7 +8,7 @@ import re
 import pytest
 from redis.asyncio import Redis
 
-from pydrm import InvalidResource, Permanent, RedisStream, Resource, ResourceManager, Temporary
+from pydrm import InvalidResource, Permanent, RedisStream, Resource, ResourceManager
 from tests.matrix.third_party import ThirdParty
 from tests.real_kinds.cluster import with_cluster
 from tests.servers import redis_server
@@ -28,7 +28,7 @@ def test_skipping_the_entry_in_the_status_keeps_all_others(bad, batch, tmp_path)
     async def store(given):
         keys = {(entry.stream, entry.entry_id) for entry in (given if batch else [given])}
         if (bad, "2-0") in keys:
-            raise Temporary("malformed", delay=0.3)
+            raise ValueError("malformed")
         stored.update(keys)
 
     async def scenario(port):
