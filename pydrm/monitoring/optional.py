@@ -12,9 +12,9 @@ if TYPE_CHECKING:
     from pydrm.monitoring.prometheus import Collector
 
 
-def collector(read: Callable[[], Reading]) -> Collector:
+def collector(read: Callable[[], Reading], elsewhere: Callable[[], str | None] = lambda: None) -> Collector:
     """
-    Return a collector for a prometheus-client registry.
+    Return a collector for a prometheus-client registry. See `Collector` for the arguments.
 
     Raises:
         ConfigurationError: prometheus-client is not installed.
@@ -23,7 +23,7 @@ def collector(read: Callable[[], Reading]) -> Collector:
         from pydrm.monitoring.prometheus import Collector
     except ImportError as error:
         raise ConfigurationError("metrics need prometheus-client: pip install 'pydrm[metrics]'") from error
-    return Collector(read)
+    return Collector(read, elsewhere)
 
 
 def metrics_text(read: Callable[[], Reading]) -> str:

@@ -7,6 +7,7 @@ from itertools import accumulate
 
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.registry import Collector as AnyCollector
 
 from pydrm.monitoring.instruments import Histogram
@@ -21,16 +22,25 @@ def exposed(collector: AnyCollector) -> str:
 
 
 class Collector(AnyCollector):
-    """A collector that can be registered with any prometheus-client registry."""
+    """
+    A collector that can be registered with any prometheus-client registry.
 
-    def __init__(self, read: Callable[[], Reading]) -> None:
+    Args:
+        elsewhere: Returns the metrics as text if another process runs the node, and otherwise None.
+    """
+
+    def __init__(self, read: Callable[[], Reading], elsewhere: Callable[[], str | None] = lambda: None) -> None:
         self._read = read
+        self._elsewhere = elsewhere
 
     def describe(self) -> list[Metric]:
         """Return no metrics, so that registration does not trigger a collection. One node's names cannot collide."""
         return []
 
     def collect(self) -> Iterator[Metric]:
+        if (text := self._elsewhere()) is not None:
+            yield from text_string_to_metric_families(text)
+            return
         reading = self._read()
         yield from _node(reading)
         if reading.whole is not None:
