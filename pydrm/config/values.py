@@ -7,6 +7,7 @@ Unknown names are rejected; otherwise a misspelled setting would silently keep i
 from __future__ import annotations
 
 import difflib
+import math
 import os
 import re
 import shlex
@@ -74,15 +75,23 @@ class RawSettings(dict[str, Any]):
         return value
 
     def seconds(self, field: str, *, least: float, most: float) -> float:
-        seconds = _number(self[field])
+        seconds = self._duration(field)
         if not least <= seconds <= most:
             raise ConfigurationError(f"must be from {least:g} to {most:g} seconds, not {self[field]!r}", field=field)
         return seconds
 
     def seconds_above_0(self, field: str) -> float:
-        seconds = _number(self[field])
+        seconds = self._duration(field)
         if not seconds > 0:
             raise ConfigurationError(f"must be a number of seconds above 0, not {self[field]!r}", field=field)
+        return seconds
+
+    def _duration(self, field: str) -> float:
+        seconds = _number(self[field])
+        # An error about the range would hide that the string wasn't understood.
+        if isinstance(self[field], str) and math.isnan(seconds):
+            wanted = 'a number of seconds, or a duration such as "500ms" or "1m30s"'
+            raise ConfigurationError(f"must be {wanted}, not {self[field]!r}", field=field)
         return seconds
 
     def number(self, field: str, *, least: float, most: float) -> float:

@@ -77,7 +77,8 @@ def _is_host(host: str) -> bool:
     # A host of only digits and dots is never a name, so it must be a valid IPv4 address.
     if re.fullmatch(r"[0-9.]*", host):
         return isinstance(_ip(host), ipaddress.IPv4Address)
-    return _HOST_NAME.fullmatch(host) is not None
+    # A final dot makes a name absolute, so that the resolver skips its search domains. The address keeps it.
+    return _HOST_NAME.fullmatch(host.removesuffix(".")) is not None
 
 
 def _ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:

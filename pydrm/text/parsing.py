@@ -6,11 +6,12 @@ from __future__ import annotations
 
 import codecs
 import re
+from itertools import pairwise
 
 _UTF_16_MARKS = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 
 _UNITS_S = {"": 1, "ms": 0.001, "s": 1, "sec": 1, "m": 60, "min": 60, "h": 3600, "d": 86_400}
-_DURATION = re.compile(rf"([0-9]+(?:\.[0-9]+)?)\s*({'|'.join(_UNITS_S)})")
+_DURATION_PART = re.compile(r"([0-9]+(?:\.[0-9]+)?)\s*([a-z]*)\s*")
 
 # Positions in parser error messages.
 _LINE = re.compile(r"\bline ([0-9]{1,18})")
@@ -45,15 +46,40 @@ def unquoted(value: str) -> str:
 
 def duration_s(text: str) -> float | None:
     """
-    Parse a duration such as "10", "10s", "500 ms" or "2h" into seconds. Return None if it is invalid.
+    Parse a duration such as "10", "10s", "500 ms" or "1m30s" into seconds. Return None if it is invalid.
 
     A whole number of seconds is returned as an int.
     """
-    match = _DURATION.fullmatch(text.strip().lower())
-    if match is None:
+    parts = _duration_parts(text)
+    if not parts:
         return None
-    seconds = float(match[1]) * _UNITS_S[match[2]]
-    return int(seconds) if seconds.is_integer() else seconds
+    seconds = sum(number * _UNITS_S[unit] for number, unit in parts)
+    return int(seconds) if float(seconds).is_integer() else seconds
+
+
+def has_several_units(duration: str) -> bool:
+    """Return whether *duration* is valid, and has a form such as "1m30s", which releases before 0.10.2 reject."""
+    return len(_duration_parts(duration)) > 1
+
+
+def _duration_parts(text: str) -> list[tuple[float, str]]:
+    """Return the numbers and units in *text*, or [] if it is not a duration."""
+    parts: list[tuple[float, str]] = []
+    text, position = text.strip().lower(), 0
+    while position < len(text):
+        match = _DURATION_PART.match(text, position)
+        if match is None or match[2] not in _UNITS_S:
+            return []
+        parts.append((float(match[1]), match[2]))
+        position = match.end()
+    units = [unit for _, unit in parts]
+    # "1h30" may mean minutes or seconds.
+    if len(units) > 1 and "" in units:
+        return []
+    # "1m30m" is probably a typo.
+    if any(_UNITS_S[unit] <= _UNITS_S[next_unit] for unit, next_unit in pairwise(units)):
+        return []
+    return parts
 
 
 def whole(value: object) -> object:

@@ -654,3 +654,13 @@ def test_invalid_labels_are_rejected(labels: object) -> None:
 @pytest.mark.parametrize("capacity", [0, -1, 1001, "much", True])
 def test_a_capacity_is_a_number_above_0(capacity: object) -> None:
     assert "must be a number" in refused(field="capacity", cluster="orders", node="a", capacity=capacity)
+
+
+def test_duration_can_have_several_units() -> None:
+    assert Config.load(None, {"PYDRM_DRAIN_TIMEOUT": "1m30s"}, cluster="o", node="a").drain_timeout == 90
+
+
+@pytest.mark.parametrize("field", ["lease_ttl", "drain_timeout"])
+def test_unreadable_duration_is_not_called_out_of_range(field: str) -> None:
+    with pytest.raises(ConfigurationError, match=r"or a duration such as .*, not '1m30'"):
+        Config.load(None, {f"PYDRM_{field.upper()}": "1m30"}, cluster="o", node="a")

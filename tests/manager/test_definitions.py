@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from pydrm import Websocket
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.kind import Kinds
 from pydrm.core.state.records.definitions import Definition
@@ -53,6 +54,29 @@ def test_a_duration_with_a_unit_is_kept_in_seconds() -> None:
     kept = resource_of(DefinitionBuilder(kinds).definition(resource))
 
     assert (kept["open_timeout"], kept["ping_interval"], kept["note"]) == (10, 0.5, "1h")
+
+
+def test_duration_with_several_units_is_kept_in_seconds() -> None:
+    """Releases before 0.10.2 cannot read "1m30s"."""
+    kinds = Kinds()
+    kinds.register("websocket", WebsocketKind(Callbacks()))
+    resource = Websocket("r1", url="ws://127.0.0.1/", open_timeout="1m30s")
+
+    kept = resource_of(DefinitionBuilder(kinds).definition(resource))
+
+    assert kept["open_timeout"] == 90
+
+
+def test_several_units_are_ignored_with_the_cause_where_they_were_stored(caplog: pytest.LogCaptureFixture) -> None:
+    """Any `max_age` was always accepted, so the definition must stay the same, and an older holder may get it."""
+    kinds = Kinds()
+    kinds.register("websocket", WebsocketKind(Callbacks()))
+    resource = Websocket("r1", url="ws://127.0.0.1/", max_age="1m30s")
+
+    kept = resource_of(DefinitionBuilder(kinds).definition(resource))
+
+    assert kept["max_age"] == "1m30s"
+    assert 'single unit, such as "90s"' in caplog.text
 
 
 def test_dict_is_not_a_resource_but_can_be_converted() -> None:

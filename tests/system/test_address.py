@@ -13,6 +13,7 @@ from pydrm.system.address import checked_address, is_loopback, is_wildcard, spli
         ("[::1]:7001", "::1", 7001),
         ("Node-A.internal:7001", "node-a.internal", 7001),
         ("node_a:7001", "node_a", 7001),
+        ("a.svc.cluster.local.:7001", "a.svc.cluster.local.", 7001),
     ],
 )
 def test_an_address_splits_into_host_and_port(address: str, host: str, port: int) -> None:
@@ -33,6 +34,9 @@ def test_an_address_splits_into_host_and_port(address: str, host: str, port: int
         ("300.1.1.1:7001", "neither"),
         ("a b:7001", "neither"),
         ("-a:7001", "neither"),
+        (".:7001", "neither"),
+        ("a..:7001", "neither"),
+        ("127.0.0.1.:7001", "neither"),
         ("[::1:7001", "brackets"),
         ("::1:7001", "brackets"),
         ("[::g]:7001", "neither"),

@@ -1,4 +1,4 @@
-"""A byte order mark is stripped from files, secrets, responses and bodies."""
+"""Durations are parsed, and a byte order mark is stripped from files, secrets, responses and bodies."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import pytest
 from pydrm.handlers.delivery.decoding import decoded
 from pydrm.handlers.fields.secrets import read_reference
 from pydrm.sources.formats.reader import read_list
-from pydrm.text.parsing import as_utf8, unquoted
+from pydrm.text.parsing import as_utf8, duration_s, unquoted
 
 ENCODINGS = ["utf-8", "utf-8-sig", "utf-16"]
 
@@ -54,3 +54,16 @@ def test_bom_is_stripped_from_a_list_file(format: str, tmp_path: Path) -> None:
     content: dict[str, Any] = {"json": json.dumps({"data": []}), "toml": "data = []", "yaml": "data: []"}
 
     assert read_list(content[format].encode("utf-8-sig"), format, ["data"]).entries == []
+
+
+@pytest.mark.parametrize(
+    ("text", "seconds"),
+    [("10", 10), (" 500 ms ", 0.5), ("1.5h", 5400), ("1m30s", 90), ("1H 30min", 5400), ("1d1h1m1s500ms", 90_061.5)],
+)
+def test_duration_is_parsed(text: str, seconds: float) -> None:
+    assert repr(duration_s(text)) == repr(seconds)
+
+
+@pytest.mark.parametrize("text", ["", "s", "-1s", "1.s", "1 week", "1h30", "1 30ms", "1m30m", "30s1m", "1m,30s"])
+def test_invalid_or_ambiguous_duration_is_rejected(text: str) -> None:
+    assert duration_s(text) is None

@@ -202,7 +202,8 @@ def _retry_schedule(value: Json, values: Values) -> tuple[float, ...] | None:
     if isinstance(value, list) and len(value) <= RETRIES_MAX and None not in value:
         with contextlib.suppress(InvalidField):
             return tuple(duration(None, 86_400.0)(delay, values) or 0.0 for delay in value)
-    wanted = f'a list of up to {RETRIES_MAX} delays, each above 0 and at most a day, such as [10, "5m", "1h"]'
+    each = "each above 0, at most a day and with a single unit"
+    wanted = f'a list of up to {RETRIES_MAX} delays, {each}, such as [10, "5m", "1h"]'
     raise InvalidField(f"must be {wanted}, not {value!r}")
 
 
