@@ -1,0 +1,120 @@
+"""
+What any order of `Database`'s queue must achieve, for seeded mixes of queries and pool sizes, in virtual time.
+
+    fair    A priority that keeps waiting gets a slot before the others have got `max_size` + 8. Saves aren't counted,
+            and a new block may also have to wait for earlier ones that run queries of their own.
+    busy    No slot stays free while a query that may use it waits.
+    steady  With ten times the workers that fill the pool, as many queries finish. Blocks that run queries of their own
+            keep their connections while those wait, so with them, about half as many must.
+
+Each rule that was tried and rejected is planted below, and must break one of these.
+"""
+
+import asyncio
+import math
+
+import pytest
+
+from pydrm.integrations._priority import Level, Priority
+from pydrm.integrations.postgres.slots import SHARED, Slots
+from tests.integrations.virtual_pool import Mix, run
+from tests.seeds import seeds
+
+pytestmark = pytest.mark.costly
+
+# Queries take a random time, and some straddle the ends of the measurement.
+NOISE = 0.05
+
+
+def broken_properties(mix, slots_class=Slots):
+    # On a busy event loop, a worker spends some iterations between two queries, so it takes more to fill the pool.
+    fills = 2 if mix.iteration_s else 1
+    full, overloaded = (run(mix, load=load, slots_class=slots_class) for load in (fills, 10 * fills))
+    assert full.finished > 0
+    passed_over = full.most_passed_over | overloaded.most_passed_over
+    share = 0.5 if mix.has_blocks_with_queries else 1
+    holds = {
+        "fair": max(passed_over.values(), default=0) <= mix.max_size + 8,
+        "busy": not full.idle_beside and not overloaded.idle_beside,
+        "steady": overloaded.finished >= (share - NOISE) * full.finished,
+    }
+    return {name for name, is_held in holds.items() if not is_held}
+
+
+@pytest.mark.parametrize("seed", seeds(40))
+def test_queue_is_fair_busy_and_steady(seed):
+    mix = Mix.from_seed(seed)
+
+    assert broken_properties(mix) == set(), mix
+
+
+def test_busy_event_loop_lets_all_connections_work():
+    """On Python 3.11, psycopg's own lock would let one query start in every second iteration."""
+    small, large = (run(Mix(size, ("plain",) * size, query_s=0.001, iteration_s=0.02), load=5) for size in (1, 20))
+
+    assert large.finished >= (1 - NOISE) * 20 * small.finished
+
+
+def test_long_queue_finishes_queries_with_fewer_connections_than_slots():
+    """A call that gets its slot at its deadline must have time to receive a connection."""
+    mix = Mix(4, ("plain",) * 4, iteration_s=0.2, connections_max=3)
+
+    assert run(mix, load=100).finished >= 0.9 * run(mix, load=2).finished > 0
+
+
+class HigherPriorityFirst(Slots):
+    """As in 0.10.1: refreshes and nested queries go ahead, and loads and the app's queries share the rest."""
+
+    def _rank(self, queue):
+        return SHARED if queue.priority == Priority(Level.LOAD) else queue.priority, queue.passed_over
+
+
+class FewestRunningFirst(Slots):
+    def _rank(self, queue):
+        return queue.priority.level == Level.SAVE, -len(self._running[queue.priority]), queue.priority
+
+
+class InTurn(Slots):
+    def _rank(self, queue):
+        return queue.priority.level == Level.SAVE, queue.passed_over, queue.priority
+
+    def _has_stalled_blocks(self, priority):
+        return False
+
+
+class AlwaysCountsPasses(Slots):
+    def _has_stalled_blocks(self, priority):
+        return False
+
+
+class TimeoutTakesTheSlotBack(Slots):
+    """As in 0.10.1."""
+
+    async def take(self, priority, may_use_spare, timeout_at):
+        async with asyncio.timeout_at(timeout_at):
+            return await super().take(priority, may_use_spare, math.inf)
+
+
+class ForgetsReleasedSpares(Slots):
+    def _admit_next(self, group):
+        if group == SHARED:
+            super()._admit_next(group)
+
+
+@pytest.mark.parametrize(
+    ("slots_class", "workers", "broken"),
+    [
+        (HigherPriorityFirst, {"job", "plain", "block"}, "fair"),
+        (HigherPriorityFirst, {"refresh", "plain", "block"}, "fair"),
+        (FewestRunningFirst, {"load", "plain", "block"}, "fair"),
+        (FewestRunningFirst, {"job", "plain", "block"}, "fair"),
+        (InTurn, {"block_with_queries", "block_with_tokens"}, "steady"),
+        (AlwaysCountsPasses, {"block_with_queries", "block_with_tokens"}, "steady"),
+        (TimeoutTakesTheSlotBack, {"plain", "block"}, "steady"),
+        (ForgetsReleasedSpares, {"job", "load", "plain"}, "busy"),
+    ],
+)
+def test_rejected_rule_is_found(slots_class, workers, broken):
+    mixes = (mix for mix in map(Mix.from_seed, range(1000)) if workers.issuperset(mix.workers) and mix.max_size < 20)
+
+    assert any(broken in broken_properties(mix, slots_class) for mix in mixes)
