@@ -101,20 +101,21 @@ class ForgetsReleasedSpares(Slots):
             super()._admit_next(group)
 
 
+# Each seed is one of the first thousand that finds the rule. Search again after a change to `Mix.from_seed`.
 @pytest.mark.parametrize(
-    ("slots_class", "workers", "broken"),
+    ("slots_class", "seed", "broken"),
     [
-        (HigherPriorityFirst, {"job", "plain", "block"}, "fair"),
-        (HigherPriorityFirst, {"refresh", "plain", "block"}, "fair"),
-        (FewestRunningFirst, {"load", "plain", "block"}, "fair"),
-        (FewestRunningFirst, {"job", "plain", "block"}, "fair"),
-        (InTurn, {"block_with_queries", "block_with_tokens"}, "steady"),
-        (AlwaysCountsPasses, {"block_with_queries", "block_with_tokens"}, "steady"),
-        (TimeoutTakesTheSlotBack, {"plain", "block"}, "steady"),
-        (ForgetsReleasedSpares, {"job", "load", "plain"}, "busy"),
+        (HigherPriorityFirst, 17, "fair"),  # a job inside a block starves the writes
+        (HigherPriorityFirst, 157, "fair"),  # so do many refreshes
+        (FewestRunningFirst, 9, "fair"),  # so does a job that asks for tokens, beside long transactions
+        (FewestRunningFirst, 17, "fair"),  # or one inside a block
+        (InTurn, 289, "steady"),  # blocks fill the pool, and their queries share a spare slot
+        (AlwaysCountsPasses, 289, "steady"),
+        (TimeoutTakesTheSlotBack, 7, "steady"),
+        (ForgetsReleasedSpares, 11, "busy"),
     ],
 )
-def test_rejected_rule_is_found(slots_class, workers, broken):
-    mixes = (mix for mix in map(Mix.from_seed, range(1000)) if workers.issuperset(mix.workers) and mix.max_size < 20)
+def test_rejected_rule_is_found(slots_class, seed, broken):
+    mix = Mix.from_seed(seed)
 
-    assert any(broken in broken_properties(mix, slots_class) for mix in mixes)
+    assert broken in broken_properties(mix, slots_class) - broken_properties(mix)
