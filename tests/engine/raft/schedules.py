@@ -66,6 +66,7 @@ def resent_in_part() -> tuple[World, list[bytes]]:
     assert entries_under_way(world, "a", "b") == list(range(last_index(world, "a") - 5, last_index(world, "a") + 1))
     world.deliver("a", "b")
     # The entries are in b's log; its second request is what a hears of first, and so it sends all of them again.
+    world.members["a"].running._rewinds.clear()  # as if that request came too late to count as a repetition
     assert deliver(world, "b", "a", 1) == 1
     tick(world, "a", after_s=0.1)
     world.members["b"].disk_catches_up()
