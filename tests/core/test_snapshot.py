@@ -96,6 +96,17 @@ def test_section_is_serialized_in_chunks():
     assert {type(item) for chunk in chunks for item in chunk} == {Section.RECORDS.record_type}
 
 
+@pytest.mark.parametrize(("is_replaced", "lengths"), [(False, [5, 5, 2]), (True, [3, 3, 3, 3])])
+def test_large_definitions_make_shorter_chunks(is_replaced: bool, lengths: list[int]):
+    """A thousand of them would block the engine while they are encoded, and could exceed the size of a block."""
+    state = cluster("a", resources=numbered(12), checked=False).state
+    for record in list(state.records.values()):
+        large = replace(record.definition, fields=bytes(60_000))
+        state.records.put(large.id, replace(record, definition=large, following=large if is_replaced else None))
+
+    assert [len(chunk) for chunk in take(state).chunks(Section.RECORDS)] == lengths
+
+
 def test_restored_records_share_the_strings_they_have_in_common():
     """A million ids in two records each, and a million names of three nodes."""
     built = Cluster()
