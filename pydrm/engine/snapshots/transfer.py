@@ -6,7 +6,8 @@ Transfers a snapshot from the leader to a node that needs compacted entries.
     leader      Piece(offset, data)           one at a time: the follower writes it, then wants the next
     follower    Done(index)                   once the snapshot is on disk, read, and installed
 
-If the leader cannot read the file, or the follower reports a problem, the leader begins again with another Offer.
+If the leader cannot read the file, or the follower reports a problem, the leader begins again with another Offer. If it
+offers the same file again, on a new link or in a new term, the follower continues where it was.
 
 Every frame carries its sender's term, and frames of another term are ignored. The follower verifies the whole snapshot
 before it discards any of its own data.
@@ -110,6 +111,10 @@ class _Incoming(msgspec.Struct):
     file: NewFile
     received: int = 0
 
+    def is_same_file(self, leader: str, offer: SnapshotOffer) -> bool:
+        """Two nodes may encode the same state differently, so the sender must be the same too."""
+        return leader == self.leader and msgspec.structs.replace(offer, term=self.offer.term) == self.offer
+
 
 class SnapshotReceiver:
     """The follower's side. Runs on the engine's loop; files are written on *disk*."""
@@ -132,10 +137,18 @@ class SnapshotReceiver:
         self._postponed: tuple[str, SnapshotOffer] | None = None
 
     def offered(self, leader: str, offer: SnapshotOffer) -> None:
-        """Start fetching this snapshot, and abandon any other."""
+        """Start or continue fetching this snapshot, and abandon any other."""
+        incoming = self._incoming
+        if incoming is not None and incoming.is_same_file(leader, offer):
+            # Starting over could go on forever: a link may fail more often than a transfer takes, and a leader whose
+            # quorum needs this node steps down during each long sync here.
+            incoming.offer = offer
+            if not self._is_writing:
+                self._send(leader, SnapshotWant(offer.term, offer.index, incoming.received))
+            return
         self.abandon()
         if self._is_writing:
-            # A repeated offer has the same temporary file, which the write would corrupt, rename or delete.
+            # Another leader's offer can have the same temporary file, which the write would corrupt, rename or delete.
             self._postponed = (leader, offer)
             return
         try:

@@ -268,6 +268,23 @@ def test_directory_is_synced_after_creating_an_append_only_file(tmp_path: Path, 
     assert synced == [(tmp_path.name, ["journal"])]
 
 
+def test_large_writes_are_synced_in_steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    """One long sync would cost the other nodes on this disk their leases."""
+    new, journal, sizes = LocalDisk().create(tmp_path / "snapshot"), LocalDisk().open(tmp_path / "journal"), []
+    monkeypatch.setattr(local_disk, "_SYNC_BYTES_MAX", 4)
+    for sync in ("fsync", "fdatasync"):
+        monkeypatch.setattr(os, sync, lambda descriptor: sizes.append(os.fstat(descriptor).st_size), raising=False)
+
+    for _ in range(5):
+        new.write(b"ab")
+    journal.append(b"0123456789")
+    new.discard()
+    journal.close()
+
+    assert sizes == [4, 8, 4, 8, 10]
+    assert (tmp_path / "journal").read_bytes() == b"0123456789"
+
+
 def test_failed_sync_leaves_the_file_unchanged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     """The file is renamed only after it is synced."""
     file = tmp_path / "identity.json"

@@ -1,4 +1,4 @@
-"""An offer that arrives while a piece is being written. The disk is real, because the transfers share a file name."""
+"""An offer that arrives during a transfer. The disk is real, because the transfers share a file name."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from pydrm.engine.disk.local_disk import LocalDisk
 from pydrm.engine.disk.snapshots import Snapshots, snapshots_in
@@ -26,12 +27,12 @@ class Follower(Executor):
 
     def __init__(self, directory: Path) -> None:
         self.sent: list[tuple[str, Frame]] = []
-        self.complete: list[str] = []
+        self.complete: list[tuple[str, int]] = []
         self.receiver = SnapshotReceiver(
             Snapshots(directory, LocalDisk()),
             self,
             lambda leader, frame: self.sent.append((leader, frame)),
-            complete=lambda leader, offer: self.complete.append(leader),
+            complete=lambda leader, offer: self.complete.append((leader, offer.term)),
         )
         self._directory = directory
         self._writes: list[tuple[Future[None], Callable[[], None]]] = []
@@ -69,24 +70,63 @@ async def writing_piece(number: int, directory: Path) -> Follower:
 
 @pytest.mark.parametrize("number", [0, 1], ids=["first piece", "last piece"])
 @on_a_loop
-async def test_offer_that_is_repeated_during_a_write_completes(number: int, tmp_path: Path):
+async def test_offer_of_another_leader_during_a_write_starts_over(number: int, tmp_path: Path):
     follower = await writing_piece(number, tmp_path)
 
-    follower.receiver.offered("a", OFFER)
+    follower.receiver.offered("b", OFFER)
     await follower.write()
-    await follower.receive("a", PIECES)
+    await follower.receive("b", PIECES)
 
-    assert follower.sent == [("a", SnapshotWant(1, 9, 0)), ("a", SnapshotWant(1, 9, 4))]
-    assert follower.complete == ["a"]
+    assert follower.sent == [("b", SnapshotWant(1, 9, 0)), ("b", SnapshotWant(1, 9, 4))]
+    assert follower.complete == [("b", 1)]
     assert follower.stored == [CONTENT]
     assert len(LocalDisk().names(tmp_path)) == 1
+
+
+@pytest.mark.parametrize(("number", "wanted"), [(0, [("a", SnapshotWant(2, 9, 4))]), (1, [])])
+@on_a_loop
+async def test_transfer_continues_when_its_leader_is_elected_again_during_a_write(number, wanted, tmp_path: Path):
+    """A leader whose quorum needs this node steps down during each long sync here."""
+    follower = await writing_piece(number, tmp_path)
+
+    follower.receiver.offered("a", replace(OFFER, term=2))
+    await follower.write()
+    await follower.receive("a", PIECES[number + 1 :])
+
+    assert follower.sent == wanted
+    assert follower.complete == [("a", 2)]
+    assert follower.stored == [CONTENT]
+
+
+@on_a_loop
+async def test_transfer_continues_on_a_new_link(tmp_path: Path):
+    follower = await writing_piece(0, tmp_path)
+    await follower.write()
+
+    follower.receiver.offered("a", OFFER)
+    await follower.receive("a", PIECES[1:])
+
+    assert follower.sent == [("a", SnapshotWant(1, 9, 4))] * 2
+    assert follower.stored == [CONTENT]
+
+
+@pytest.mark.parametrize("change", [{"index": 10}, {"index_term": 2}, {"size": 9}])
+@on_a_loop
+async def test_offer_of_another_snapshot_starts_over(change, tmp_path: Path):
+    follower, offer = await writing_piece(0, tmp_path), replace(OFFER, **change)
+    await follower.write()
+
+    follower.receiver.offered("a", offer)
+
+    assert follower.sent[-1] == ("a", SnapshotWant(1, offer.index, 0))
+    follower.receiver.abandon()
 
 
 @on_a_loop
 async def test_only_the_last_offer_during_a_write_is_accepted(tmp_path: Path):
     follower = await writing_piece(0, tmp_path)
 
-    follower.receiver.offered("a", OFFER)
+    follower.receiver.offered("c", OFFER)
     follower.receiver.offered("b", SnapshotOffer(2, 9, 1, len(CONTENT)))
     await follower.write()
 
@@ -98,7 +138,7 @@ async def test_only_the_last_offer_during_a_write_is_accepted(tmp_path: Path):
 async def test_node_that_stops_during_a_write_accepts_no_offer_and_leaves_no_file(tmp_path: Path):
     follower = await writing_piece(0, tmp_path)
 
-    follower.receiver.offered("a", OFFER)
+    follower.receiver.offered("b", OFFER)
     follower.receiver.abandon()
     await follower.write()
 
