@@ -71,7 +71,9 @@ def test_the_exit_code_of_a_plan_says_whether_stopping_is_safe(capsys: pytest.Ca
 
     with served(manager) as url:
         assert main(["plan", "--without", "b", "--admin", url]) == Exit.OK
-        assert "b would hand over 2 resources: 1 to a, 1 to c" in capsys.readouterr().out
+        first, *_, last = capsys.readouterr().out.splitlines()
+        assert first == "b would hand over 2 resources: 1 to a, 1 to c"
+        assert last == "stopping b is safe, unless another voter's disk hangs, which this command cannot see"
         manager.problems = ["no majority would be left"]
         assert main(["plan", "--without", "b", "--admin", url]) == Exit.UNSAFE
 
