@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from pydrm import Resource
+from pydrm.manager.api import webhooks
 from pydrm.testing.simulation import SimulatedCluster
 
 pytestmark = pytest.mark.smoke
@@ -52,3 +55,31 @@ def test_counted_drop_excuses_a_missing_event_only_where_drops_are_expected(may_
         cluster.run(0.5)
 
         assert cluster.verify() == ([] if may_drop else ["hook has lost 1 events, although nothing may be dropped: e1"])
+
+
+def test_failed_deliveries_are_listed_in_steps_on_the_apps_loop(monkeypatch):
+    """On the engine's thread, or all at once, the rows of a full backlog would delay renewals or the other feeds."""
+    with SimulatedCluster(1, nodes=1) as cluster:
+        cluster.run(1.0)
+        webhook = cluster.webhook("hook", once=False).to_dict() | {"retry_schedule": [0.1]}
+        cluster.add(Resource.from_dict(webhook), via="a")
+        cluster.receiver.rejects["hook"] = 500
+        cluster.run(0.5)
+        for number in range(3):
+            cluster.publish(f"e{number}", via="a")
+        cluster.run(4.0)
+        node, steps = cluster.nodes["a"], []
+
+        def reworded(reason):
+            assert asyncio.get_running_loop() is node.host.app
+            steps.append("row")
+            node.host.app.call_soon(steps.append, "other work")
+            return reason
+
+        monkeypatch.setattr(webhooks, "reworded", reworded)
+        monkeypatch.setattr(webhooks, "_ROWS_PER_STEP", 2)
+        listing = node.host.app.create_task(node.manager.webhooks.failed())
+        cluster.run(0.1)
+
+        assert sorted(row.event_id for row in listing.result()) == ["e0", "e1", "e2"]
+        assert steps == ["row", "row", "other work", "other work", "row", "other work"]
