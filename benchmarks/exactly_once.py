@@ -8,6 +8,8 @@ Measures one call of the manual's exactly-once callback, beside the recipe that 
     executemany   `Streams`, with one insert for each message
 
 The callbacks are called directly, without a node, and take turns in each round. The script starts its own PostgreSQL.
+In the rows marked "busy", 100 feeds store single messages at once, while each iteration of the event loop takes 5 ms
+more, as on a node with a backlog. Those rows give the elapsed time divided by the number of calls, from a new pool on.
 Commits don't wait for the disk, because that would add the same time to each callback, and so hide their difference.
 The exit code is 1 if the median of `Streams` for a batch is more than twice that of the recipe.
 """
@@ -16,6 +18,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import math
 import os
 import re
 import statistics
@@ -33,6 +36,7 @@ from pydrm.testing.recorded import RecordedConnect, RecordedHold, recorded_messa
 
 ROOT = Path(__file__).parents[1]
 BATCH = 1000
+BUSY_FEEDS, BUSY_ITERATION_S = 100, 0.005
 RATIO_MAX = 2
 TRADE = {"symbol": "ACME", "price": "101.25", "size": 300, "side": "buy"}
 
@@ -44,6 +48,13 @@ def printed(language: str) -> str:
 def load(code: str, dsn: str) -> dict[str, Any]:
     exec(code, names := {"DATABASE_URL": dsn})
     return names
+
+
+async def resumed(page: dict[str, Any], id: str) -> RecordedHold:
+    hold = RecordedHold(Resource(id, kind="websocket", url="ws://127.0.0.1"))
+    await page["streams"].resume(connect := RecordedConnect("", {}, None, hold))
+    recorded_message(None, hold).state.update(connect.state)
+    return hold
 
 
 async def measure(dsn: str, size: int, rounds: int) -> dict[str, float]:
@@ -61,13 +72,10 @@ async def measure(dsn: str, size: int, rounds: int) -> dict[str, float]:
         "Streams": page["store"],
         "executemany": store_each,
     }
-    holds = {name: RecordedHold(Resource(name, kind="websocket", url="ws://127.0.0.1")) for name in callbacks}
     times_ms = defaultdict(list)
     async with page["database"], recipe["pool"]:
         await page["sql"]("drop schema public cascade; create schema public;" + printed("sql"))
-        for hold in holds.values():
-            await page["streams"].resume(connect := RecordedConnect("", {}, None, hold))
-            recorded_message(None, hold).state.update(connect.state)
+        holds = {name: await resumed(page, name) for name in callbacks}
         for first in range(0, rounds * size, size):
             for name, callback in callbacks.items():
                 messages = [recorded_message({"seq": seq, **TRADE}, holds[name]) for seq in range(first, first + size)]
@@ -78,6 +86,32 @@ async def measure(dsn: str, size: int, rounds: int) -> dict[str, float]:
     if counts != dict.fromkeys(callbacks, rounds * size):
         sys.exit(f"expected {rounds * size} rows of each callback, but found {counts}")
     return {name: statistics.median(own) for name, own in times_ms.items()}
+
+
+async def measure_busy(dsn: str, name: str, calls: int) -> float:
+    """Return the milliseconds per call, if each feed makes *calls* calls of the callback *name*."""
+    page = load(printed("python"), dsn)
+    recipe = load((ROOT / "tests/integrations/exactly_once_0_9_6.txt").read_text(), dsn)
+
+    async def feed(hold: RecordedHold) -> None:
+        for seq in range(calls):
+            message = recorded_message({"seq": seq, **TRADE}, hold)
+            await (recipe["store"](message) if name == "recipe" else page["store"]([message]))
+
+    async with page["database"], recipe["pool"]:
+        await page["sql"]("drop schema public cascade; create schema public;" + printed("sql"))
+        holds = [await resumed(page, f"feed-{number}") for number in range(BUSY_FEEDS)]
+        began_at = time.perf_counter()
+        feeds = asyncio.gather(*map(feed, holds))
+        while not feeds.done():
+            time.sleep(BUSY_ITERATION_S)  # noqa: ASYNC251 (the app computes)
+            await asyncio.sleep(0)
+        elapsed_s = time.perf_counter() - began_at
+        await feeds
+        [(count,)] = await page["sql"]("select count(*) from events")
+    if count != BUSY_FEEDS * calls:
+        sys.exit(f"expected {BUSY_FEEDS * calls} rows of {name} on a busy loop, but found {count}")
+    return 1000 * elapsed_s / count
 
 
 def main() -> int:
@@ -91,9 +125,10 @@ def main() -> int:
     with postgres(commit_ms=0) as dsn:
         dsn += " options='-c synchronous_commit=off'"
         medians = {BATCH: asyncio.run(measure(dsn, BATCH, rounds)), 1: asyncio.run(measure(dsn, 1, 10 * rounds))}
-    for size, own in medians.items():
-        for name, median_ms in own.items():
-            print(f"{size:4} per call, {name:11} {median_ms:7.2f} ms, {median_ms / own['recipe']:.2f} times the recipe")
+        busy = {name: asyncio.run(measure_busy(dsn, name, math.ceil(rounds / 5))) for name in ("recipe", "Streams")}
+    for label, own in {f"{BATCH} per call": medians[BATCH], "1 per call": medians[1], "1 when busy": busy}.items():
+        for name, time_ms in own.items():
+            print(f"{label:>13}, {name:11} {time_ms:7.2f} ms, {time_ms / own['recipe']:.2f} times the recipe")
     print(f"target: Streams takes at most {RATIO_MAX} times as long as the recipe for {BATCH} messages")
     return int(medians[BATCH]["Streams"] > RATIO_MAX * medians[BATCH]["recipe"])
 
