@@ -7,9 +7,8 @@ gets the section of app.py that begins with `# --- HEADING`, and the SQL block g
 
 import re
 
-from tests.docs.pages import FENCE, ROOT
+from tests.docs.pages import FENCE, INCLUDING_PAGE, ROOT
 
-PAGE = ROOT / "docs/link-per-customer.md"
 EXAMPLE = ROOT / "examples/linked_accounts"
 
 
@@ -35,4 +34,4 @@ def renewed(page: str) -> str:
 
 
 if __name__ == "__main__":
-    PAGE.write_text(renewed(PAGE.read_text()))
+    INCLUDING_PAGE.write_text(renewed(INCLUDING_PAGE.read_text()))

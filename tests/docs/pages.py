@@ -15,6 +15,8 @@ __all__ = ["ROOT", "Block", "blocks", "imported_by"]
 
 ROOT = Path(__file__).parents[2]
 FENCE = re.compile(r"^```(\w+)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
+# Its Python and SQL are the files of an example, which has its own tests; see test_link_per_customer.py.
+INCLUDING_PAGE = ROOT / "docs/link-per-customer.md"
 
 
 @attrs.frozen
@@ -31,8 +33,10 @@ class Block:
 
 
 def blocks(language: str) -> Iterator[Block]:
-    """Yield the blocks of code in *language*, page by page."""
+    """Yield the blocks of code in *language*, page by page, except those that are included from an example."""
     for path in [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]:
+        if path == INCLUDING_PAGE and language in ("python", "sql"):
+            continue
         text = path.read_text()
         for found in FENCE.finditer(text):
             if found[1] == language:

@@ -14,10 +14,12 @@ import pytest
 
 from pydrm.testing.ports import Ports
 from pydrm.text import doc_pages
-from tests.docs.included import EXAMPLE, PAGE, renewed, sections
-from tests.docs.pages import ROOT, blocks
+from tests.docs.included import EXAMPLE, renewed, sections
+from tests.docs.pages import FENCE, INCLUDING_PAGE
 from tests.servers import postgres, program
 from tests.waiting import PATIENCE_S
+
+TEXT = INCLUDING_PAGE.read_text()
 
 # What the reader waits for, before the third and the fourth block of commands.
 UNTIL_STARTED = """
@@ -31,7 +33,12 @@ until psql $DATABASE_URL -Atc 'select 1 from events, attempts' | grep -q 1; do s
 
 def test_page_has_the_current_code() -> None:
     """`python -m tests.docs.included` updates it."""
-    assert renewed(PAGE.read_text()) == PAGE.read_text()
+    assert renewed(TEXT) == TEXT
+
+
+def test_code_fits_its_box() -> None:
+    """The site shows 88 characters without scrolling."""
+    assert [line for _, code in FENCE.findall(TEXT) for line in code.splitlines() if len(line) > 88] == []
 
 
 def test_printed_page_has_every_section_but_the_last() -> None:
@@ -44,7 +51,7 @@ def test_printed_page_has_every_section_but_the_last() -> None:
 def test_commands_link_a_customer_and_deliver_an_event(tmp_path: Path) -> None:
     for name, package in [("curl", "curl"), ("psql", "postgresql")]:
         program(name, package)
-    _install, start, click, look, _test = [block.code for block in blocks("sh") if ROOT / block.page == PAGE]
+    _install, start, click, look, _test = [code for language, code in FENCE.findall(TEXT) if language == "sh"]
     script = "\n".join([start, UNTIL_STARTED, click, "echo", UNTIL_DELIVERED, look])
     copy, log = shutil.copytree(EXAMPLE, tmp_path / "links"), tmp_path / "output"
 
