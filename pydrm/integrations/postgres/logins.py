@@ -7,6 +7,7 @@ becomes a resource's status, where an outage, a wrong password and a full pool w
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -40,8 +41,7 @@ class Logins:
         try:
             yield
         except psycopg.Error as error:
-            # It names the host, the user and the cause. Further lines have hints and the other addresses.
-            self._failure = str(error).partition("\n")[0]
+            self._failure = _cause_first(error)
             raise
         except Exception as error:
             self._failure = f"connecting raised {type(error).__name__}"
@@ -63,3 +63,12 @@ class Logins:
             self._failure = None
         finally:
             self._in_progress -= 1
+
+
+def _cause_first(error: psycopg.Error) -> str:
+    """Return the cause and then the server's address, because a status cuts off the end of a long error."""
+    line = str(error).partition("\n")[0]  # further lines have hints and the other addresses
+    if match := re.search(r"connection to server (.+?) failed: (?:FATAL: +)?(.+)", line):
+        address, cause = match.groups()
+        return f"{cause} (server {address})"
+    return line
