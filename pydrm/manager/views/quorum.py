@@ -90,6 +90,8 @@ class Quorum:
 
 def why_no_quorum(me: str, status: EngineStatus, peers: Collection[str], *, identical: bool) -> list[str]:
     """Return the causes and remedies if the node *me* has no quorum, followed by the engine's other problems."""
+    if status.is_loading:
+        return ["this node is still reading its data directory"]
     problems = [str(problem) for problem in status.problems]
     # The fault may be this node's own, while the others have quorum.
     may_be_isolated = any(problem.isolates for problem in status.problems)
