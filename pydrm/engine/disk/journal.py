@@ -34,6 +34,8 @@ __all__ = ["FIRST_INDEX", "Batch", "Entry", "Journal", "JournalDamaged", "open_j
 
 _log = get_logger(__name__)
 
+_BATCH_HEADER_BYTES = len(encode_batch(0, b""))
+
 
 class Batch(msgspec.Struct, frozen=True):
     """
@@ -44,9 +46,15 @@ class Batch(msgspec.Struct, frozen=True):
         index_max: The highest index that the log ever had, even if that entry was truncated later.
     """
 
-    data: bytes
+    number: int
+    records: list[bytes]
     index_max: int
     begins: Header | None = None
+
+    @property
+    def data(self) -> bytes:
+        """The bytes to write. Get them on the disk thread, because a batch after a long sync can be huge."""
+        return encode_batch(self.number, b"".join(self.records))
 
 
 class _File(msgspec.Struct):
@@ -254,15 +262,14 @@ class Journal:
         if self._commit_index != self._commit_recorded:
             self._record(CommitRecorded(self._commit_index))
             self._commit_recorded = self._commit_index
-        body = b"".join(self._unsynced)
-        self._unsynced.clear()
+        records, self._unsynced = self._unsynced, []
         self._batches += 1
         begins = None
         if self._size >= self._segment_bytes and self._batches > self._first_batch:
             begins = Header(self._batches, *self._batched)
             self._size, self._first_batch = len(begins.encode()), self._batches
-        batch = Batch(encode_batch(self._batches, body), self._index_max, begins)
-        self._size += len(batch.data)
+        batch = Batch(self._batches, records, self._index_max, begins)
+        self._size += _BATCH_HEADER_BYTES + sum(map(len, records))
         self._batched = (*self._entries.last, self._term, self._voted_for)
         self._being_written = (self.last_index, self._term, self._voted_for)
         return batch

@@ -362,6 +362,19 @@ def test_rewrite_writes_the_same_bytes_at_the_same_offset(tmp_path: Path, monkey
     assert file.read() == b"0123456789abc"
 
 
+def test_large_rewrite_is_synced_in_steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    file, calls = LocalDisk().open(tmp_path / "journal"), []
+    file.append(b"0123456789")
+    monkeypatch.setattr(local_disk, "_SYNC_BYTES_MAX", 4)
+    monkeypatch.setattr(os, "pwrite", lambda descriptor, data, offset: calls.append((bytes(data), offset)))
+    monkeypatch.setattr(os, "fsync", lambda descriptor: calls.append("sync"))
+
+    file.write_again(1)
+    file.close()
+
+    assert calls == [(b"1234", 1), "sync", (b"5678", 5), "sync", (b"9", 9), "sync"]
+
+
 def test_without_fdatasync_the_whole_file_is_synced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     """macOS has no fdatasync."""
     file = LocalDisk().open(tmp_path / "journal")
