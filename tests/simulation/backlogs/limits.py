@@ -12,6 +12,7 @@ from unittest import mock
 
 from msgspec.structs import replace
 
+from pydrm.core import snapshot
 from pydrm.engine.disk.local_disk import LocalDisk
 from pydrm.engine.links import link
 from pydrm.engine.raft import messages, raft
@@ -26,6 +27,7 @@ _SHRUNK = {
     messages: ["_PART_BYTES_MAX"],
     proposals: ["_RETRY_BYTES"],
     raft: ["_APPLY_BYTES_PER_TICK", "_UNSENT_BYTES_MAX"],
+    snapshot: ["_CHUNK_BYTES"],
     snapshotter: ["_SYNC_BYTES"],
     submitter: ["_ENTRY_BYTES_TARGET"],
     transfer: ["PIECE_BYTES"],

@@ -196,6 +196,8 @@ def _finite_disks(cluster: SimulatedCluster) -> Iterator[None]:
 
 
 class _SlowFile:
+    """Unlike a file of `LocalDisk`, it never syncs by itself. So a received snapshot stalls its disk for longer."""
+
     def __init__(self, file: _NewFile, host) -> None:
         self.discard = file.discard
         self._file = file
