@@ -59,7 +59,7 @@ def _run_and_exit(case: Case, is_naive: bool, directory: str) -> NoReturn:
         clock, provider = VirtualTime().__enter__(), Provider(case)
         shortcuts.install(case, provider, clock)
         client = EagerNaive(case, provider) if is_naive else Cluster(case, clock, directory)
-        _reply(clock.loop.run_until_complete(_play(case, provider, client)))
+        _reply(clock.loop.run_until_complete(play(case, provider, client)))
     except BaseException:  # noqa: BLE001 (each request needs a reply)
         _reply(traceback.format_exc())
     finally:
@@ -71,7 +71,7 @@ def _reply(reply: Result | str) -> None:
     sys.__stdout__.flush()
 
 
-async def _play(case: Case, provider: Provider, client: Client) -> Result:
+async def play(case: Case, provider: Provider, client: Client) -> Result:
     await asyncio.gather(*map(client.start, case.node_names))
     await asyncio.sleep(LEASE_TTL_S + 1)
     if case.budget:
