@@ -121,6 +121,16 @@ def test_sockets_that_are_closed_are_forgotten_when_the_next_one_comes():
     assert [len(socks) for socks in fence.incarnations()[1].values()] == [1, 1]
 
 
+def test_closed_socket_does_not_count_as_guarded():
+    sock = socket.socket()
+    fence = fence_with(7, sock)
+    assert fence.has_socket(7)
+
+    sock.close()
+
+    assert not fence.has_socket(7)
+
+
 def test_an_incarnation_without_handles_is_forgotten_with_the_next_one(pair: tuple[socket.socket, socket.socket]):
     ours, _ = pair
     fence = fence_with(7, ours)

@@ -749,6 +749,89 @@ def test_snapshot_with_another_process_of_the_same_name_stops_the_node():
     assert not holder.lease.valid(100.5)
 
 
+def test_renewal_that_is_only_seen_in_a_snapshot_extends_the_lease():
+    """A follower that catches up by a snapshot must not take its own record for that of another process."""
+    holder = joined()
+    holder.cluster.apply(renewal(holder, 100.4))
+
+    assert holder.keeper.restored(holder.cluster.state.nodes["a"], 101.0) == [Step.RENEWED]
+    assert (holder.lease.incarnation, holder.lease.deadline) == (1, pytest.approx(102.1))
+
+
+def test_expiry_that_is_only_seen_in_a_snapshot_ends_the_lease_and_the_node_joins_again():
+    holder = joined()
+    holder.cluster.expire("a")
+
+    assert holder.keeper.restored(holder.cluster.state.nodes["a"], 100.5) == [Step.ENDED]
+    assert not holder.lease.valid(100.5)
+    assert isinstance(holder.due(100.5), Join)
+
+
+def test_snapshot_that_has_forgotten_the_node_ends_its_lease():
+    holder = joined()
+
+    assert holder.keeper.restored(None, 100.5) == [Step.ENDED]
+    assert not holder.lease.valid(100.5)
+
+
+def test_join_that_has_expired_within_a_snapshot_starts_no_lease():
+    holder = Holder()
+    holder.cluster.apply(holder.due(100.0))
+    holder.cluster.expire("a")
+
+    assert holder.keeper.restored(holder.cluster.state.nodes["a"], 100.5) == []
+    assert not holder.lease.valid(100.5)
+
+
+def test_restarted_node_keeps_running_after_a_snapshot_with_its_former_process():
+    holder = Holder(cluster("a"))
+
+    assert holder.keeper.restored(holder.cluster.state.nodes["a"], 100.0) == []
+    assert holder.keeper.failure is None
+
+
+def test_rejected_renewal_does_not_extend_the_lease():
+    """The voters don't count it, so they expire the lease by the renewal before it."""
+    holder = joined()
+    command = renewal(holder, 100.4)
+
+    step = holder.keeper.applied_renew(command, Rejected(Reason.STALE, "late"), 100.5)
+
+    assert (step, holder.lease.deadline) == (Step.NOTHING, pytest.approx(101.7))
+
+
+def test_replaced_process_only_wakes_for_the_end_of_its_lease():
+    """A renewal that stays due would keep the engine's thread spinning."""
+    holder = joined()
+    holder.keeper.applied_join(join("a", nonce="another"), Done(number=2), 100.1)
+
+    assert holder.keeper.next_at == holder.lease.deadline
+
+
+def test_renewal_in_flight_counts_towards_the_time_that_renewals_take():
+    holder = joined()
+    renewal(holder, 100.4)
+
+    assert holder.keeper.renewal_s(101.4) == pytest.approx(1.0)
+
+
+@pytest.mark.parametrize(("ttl_s", "close_at"), [(1.0, float("inf")), (6.0, 100.0 + 5.1 - 2.0)])
+def test_unguarded_handlers_close_early_only_if_the_lease_leaves_time_for_an_election(ttl_s: float, close_at: float):
+    holder = Holder()
+    change_ttl(holder, ttl_s)
+
+    holder.apply(holder.due(100.0), 100.0)
+
+    assert holder.lease.close_at == pytest.approx(close_at)
+
+
+def test_lease_is_low_only_in_its_second_half():
+    """A node opens its resources more slowly while its lease is low."""
+    lease = joined().lease
+
+    assert [lease.is_low(now) for now in (100.8, 100.9)] == [False, True]
+
+
 @pytest.mark.parametrize(("now", "delay_s", "renews"), [(104, 0.6, False), (107.1, 0.6, True), (104, 0.1, True)])
 def test_too_slow_link_must_be_fast_or_stay_better(now: float, delay_s: float, renews: bool):
     """With packet loss, a renewal at each short improvement would postpone the failover."""

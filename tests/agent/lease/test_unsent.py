@@ -9,7 +9,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from pydrm.agent.lease.unsent import discard_unsent, resets_on_close, unsent_bytes
+from pydrm.agent.lease.fence import Fence, closable, shut
+from pydrm.agent.lease.unsent import OwnSocket, discard_unsent, resets_on_close, unsent_bytes
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the send queue is read by a Linux ioctl")
 
@@ -27,6 +28,34 @@ def stuck() -> Iterator[socket.socket]:
 
 def test_closed_socket_has_no_unsent_data():
     assert unsent_bytes(-1) == 0
+
+
+def test_fenced_socket_discards_its_queued_data(stuck: socket.socket):
+    """The kernel would otherwise deliver it after the next holder has connected."""
+    assert shut(closable(stuck))
+
+    assert resets_on_close(stuck)
+    with pytest.raises(OSError, match="not connected"):
+        stuck.getpeername()
+
+
+def test_fenced_socket_without_queued_data_closes_gracefully():
+    """A lost FIN is sent again, but after a lost reset the third party would still count the connection."""
+    with socket.create_server(("127.0.0.1", 0)) as listener, socket.create_connection(listener.getsockname()) as sock:
+        assert shut(closable(sock))
+
+        assert not resets_on_close(sock)
+
+
+@pytest.mark.parametrize("fast_takeover", [False, True])
+def test_only_own_sockets_are_reset_at_exit_and_only_with_fast_takeover(fast_takeover: bool):
+    fence = Fence(resets_at_exit=fast_takeover)
+    fence.opened(7, 1, guarded=True)
+    with OwnSocket() as own, socket.socket() as of_the_app:
+        fence.register(7, 1, own)
+        fence.register(7, 1, of_the_app)
+
+        assert (resets_on_close(own), resets_on_close(of_the_app)) == (fast_takeover, False)
 
 
 def test_data_is_discarded_when_descriptors_are_exhausted(stuck: socket.socket, monkeypatch: pytest.MonkeyPatch):

@@ -202,6 +202,53 @@ def test_restored_lease_cancels_the_exit_for_a_running_handler():
     assert scenario.exits == []
 
 
+def test_handler_that_reopens_under_its_token_gets_its_full_time_at_the_next_expiry():
+    """The watchdog must forget when the handle of the first expiry had to exit, or the process exits at once."""
+    scenario = Scenario()
+    scenario.fence.opened(7, 3, guarded=False)
+    scenario.until(ENDS + 0.05)
+    scenario.fence.closed(7)
+    scenario.lease.deadline = ENDS + 5
+    scenario.until(ENDS + 1)
+    scenario.fence.opened(7, 3, guarded=False)
+
+    scenario.until(ENDS + 5.05)
+
+    assert (scenario.woken, scenario.exits) == (2, [])
+
+
+def test_expiry_is_recorded_once_however_long_a_handle_takes_to_exit():
+    """Only a renewal after that time restores the lease, so a time that kept moving would prevent that."""
+    scenario = Scenario()
+    scenario.fence.opened(7, 3, guarded=True)
+
+    scenario.until(ENDS + 1)
+
+    assert scenario.lease.force_closed_at == pytest.approx(ENDS, abs=0.002)
+
+
+def test_unguarded_handler_is_watched_closely_under_a_long_lease():
+    """It has half the margin to exit, and the usual interval between two checks is a quarter of it."""
+    scenario = Scenario()
+    scenario.lease.margin_s = 4.0
+    scenario.fence.opened(7, 3, guarded=False)
+
+    scenario.until(ENDS + 2.1)
+
+    assert [code for code, _ in scenario.exits] == [EXIT_UNFENCED]
+
+
+def test_shared_socket_that_is_still_connecting_is_watched_closely_under_a_long_lease():
+    """Its shutdown fails until it has connected, and it could send until the next check."""
+    scenario = Scenario()
+    scenario.lease.margin_s = 4.0
+    with socket.socket() as ours:
+        scenario.fence.register(SHARED, 3, ours)
+        scenario.until(ENDS + 0.5)
+
+        assert scenario.end.look() <= 0.05
+
+
 def test_process_does_not_exit_with_token_fencing():
     scenario = Scenario(exits=False)
     scenario.fence.opened(7, 3, guarded=False)
