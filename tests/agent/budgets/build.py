@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from pydrm.agent.budgets.limiter import Limiter
 from pydrm.agent.budgets.shares import Shares
 from tests.agent.agent_cluster import local_node
@@ -24,10 +26,11 @@ class Clock:
         self.time += seconds
 
 
-def limiter(clock: Clock, machine: Cluster | None = None, seed: int = 7) -> Limiter:
+def limiter(clock: Clock, machine: Cluster | None = None, seed: int = 7, **options: Any) -> Limiter:
     return Limiter(
         local_node(machine or cluster("a"), clock, seed),
         Shares("a"),
         on_wait=lambda token: False,
         on_resume=lambda token: None,
+        **options,
     )
