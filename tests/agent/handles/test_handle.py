@@ -1,4 +1,4 @@
-"""Retry delays requested by handlers, and kinds that a node lacks."""
+"""When a handle runs its handler: requested delays, early attempts, an expired lease, and kinds that a node lacks."""
 
 from __future__ import annotations
 
@@ -14,10 +14,12 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.kind import Kind, Kinds
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.resource import Resource
-from pydrm.errors import Temporary
+from pydrm.errors import Permanent, Temporary
 from pydrm.handlers.custom import FunctionKind
 from pydrm.testing.held import Held
-from tests.agent.handles.handlers import fail_in_task_group, stay_open
+from tests.agent import agent_cluster
+from tests.agent.handles.handlers import fail_in_task_group, forever, stay_open
+from tests.agent.scripted import Provider, in_virtual_time, raising, responding, working
 from tests.waiting import until
 
 
@@ -124,3 +126,107 @@ def test_early_close_after_a_failed_task_group_restarts_the_handler() -> None:
         await held.release()
 
     asyncio.run(scenario())
+
+
+@in_virtual_time
+async def test_backoff_that_ends_after_the_lease_has_expired_starts_no_run():
+    """The watchdog and the agent may not have noticed the expiry yet."""
+    provider = Provider(responding(500, wait_s=10))
+    provider.nodes["a"].actor.only_guarded_sockets = True
+    provider.add("r")
+    await asyncio.sleep(1)
+
+    provider.nodes["a"].lease.deadline = -math.inf
+    await asyncio.sleep(20)
+
+    assert len(provider.attempts["r"]) == 1
+
+
+@in_virtual_time
+async def test_handler_that_keeps_reporting_that_it_retries_is_given_up():
+    async def retry_forever(hold):
+        while True:
+            hold.retrying("lost")
+            await asyncio.sleep(1)
+
+    provider = Provider(retry_forever, "ab")
+    provider.add("r")
+
+    await agent_cluster.until(lambda: len(set(provider.nodes_of("r"))) == 2, 30)
+
+
+@in_virtual_time
+async def test_handler_that_has_reconnected_by_itself_is_not_given_up():
+    async def recover(hold):
+        hold.retrying("lost")
+        await asyncio.sleep(1)
+        await working(hold)
+
+    provider = Provider(recover, "ab")
+    provider.add("r")
+    await asyncio.sleep(30)
+
+    assert len(provider.attempts["r"]) == 1
+
+
+@pytest.mark.parametrize(("error", "attempts"), [(Temporary("429", delay=3600), 2), (Permanent("revoked"), 1)])
+@in_virtual_time
+async def test_early_end_of_a_cooldown_ends_a_requested_delay_but_not_a_permanent_failure(error, attempts):
+    provider = Provider(raising(lambda: error))
+    provider.add("r")
+    await asyncio.sleep(1)
+
+    provider.handle("r").end_delay()
+    await asyncio.sleep(10)
+
+    assert len(provider.attempts["r"]) == attempts
+
+
+@in_virtual_time
+async def test_request_for_an_attempt_ends_the_wait_after_the_running_attempt_has_failed():
+    async def fail_once(hold):
+        if len(provider.attempts["r"]) > 1:
+            await forever()
+        await asyncio.sleep(2)
+        hold.retrying("lost")
+        await responding(500, wait_s=100)(hold)
+
+    provider = Provider(fail_once)
+    provider.add("r")
+    await asyncio.sleep(1)
+
+    provider.handle("r").reconnect(replaces=False)
+    await asyncio.sleep(10)
+
+    assert len(provider.attempts["r"]) == 2
+
+
+@in_virtual_time
+async def test_request_for_an_attempt_is_served_once_the_running_attempt_has_opened():
+    """It must not shorten the backoff of a later failure."""
+
+    async def open_and_fail(hold):
+        await asyncio.sleep(2)
+        hold.ready()
+        await responding(500, wait_s=100)(hold)
+
+    provider = Provider(open_and_fail)
+    provider.add("r")
+    await asyncio.sleep(1)
+
+    provider.handle("r").reconnect(replaces=False)
+    await asyncio.sleep(10)
+
+    assert len(provider.attempts["r"]) == 1
+
+
+@in_virtual_time
+async def test_working_handler_without_a_reconnector_can_be_restarted_every_second():
+    provider = Provider(working)
+    provider.add("r")
+    for _ in range(3):
+        await asyncio.sleep(1.5)
+        provider.handle("r").reconnect()
+    await asyncio.sleep(1)
+
+    assert len(provider.attempts["r"]) == 4

@@ -10,12 +10,14 @@ from msgspec.structs import replace
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.retry_schedule import FAILING_S
+from pydrm.agent.health.self_check import SelfCheck
 from pydrm.core.commands.handles import GiveUp
 from pydrm.core.commands.nodes import Assess
 from pydrm.core.decide.placement.rebalance_delay import impaired
 from pydrm.core.state.records.assignments import Phase
 from pydrm.errors import Temporary
-from tests.agent.agent_cluster import AgentCluster, run_scenario, until
+from tests.agent.agent_cluster import AgentCluster, local_node, run_scenario, until
+from tests.agent.handles.handlers import opened
 
 Script = Callable[[Hold], Awaitable[None]]
 
@@ -238,3 +240,25 @@ def test_a_node_whose_only_resource_was_blocked_by_its_customer_recovers_with_an
         await until(lambda: loads(cluster) == [3, 3, 3], timeout_s=120)
 
     run_scenario(scenario)
+
+
+@pytest.mark.parametrize(
+    ("open_s", "has_responded", "is_probed", "is_open", "passes"),
+    [
+        (10, True, False, True, True),
+        (10, False, True, True, True),
+        (10, False, False, True, False),
+        (1, True, True, True, False),
+        (10, True, True, False, False),
+    ],
+)
+def test_trial_passes_once_it_has_stayed_open_and_has_reached_the_third_party(
+    open_s: float, has_responded: bool, is_probed: bool, is_open: bool, passes: bool
+) -> None:
+    """A webhook is open before its first request, which proves nothing about this node's network."""
+    check = SelfCheck(local_node(None, None), handles=list, third_party_of=str, may_give_up=bool)
+    check._trial_is_probed = is_probed
+    trial = opened(open_s, 0)
+    trial.is_untested, trial.is_open = not has_responded, is_open
+
+    assert check._has_passed(trial) == passes
