@@ -38,23 +38,23 @@ class Widening:
     def __init__(self) -> None:
         self._streaks: dict[str, _Streak] = {}
 
-    def succeeded(self, host: str, scope: str) -> None:
-        """Record that *host* accepted a connection or a request of *scope*."""
-        if (streak := self._take(host, scope)) is not None:
+    def succeeded(self, third_party: str, scope: str) -> None:
+        """Record that *third_party* accepted a connection or a request of *scope*."""
+        if (streak := self._take(third_party, scope)) is not None:
             streak.succeeded = scope
-            self._streaks[host] = streak
+            self._streaks[third_party] = streak
 
-    def rejected(self, host: str, scope: str) -> bool:
+    def rejected(self, third_party: str, scope: str) -> bool:
         """Record a rate-limit response, and return whether to start a wide cooldown."""
-        rejected = (self._take(host, scope) or _Streak()).rejected | {scope}
+        rejected = (self._take(third_party, scope) or _Streak()).rejected | {scope}
         if len(rejected) >= SCOPES:
             return True
         if len(self._streaks) >= _HOSTS_MAX:
             del self._streaks[next(iter(self._streaks))]
-        self._streaks[host] = _Streak(rejected)
+        self._streaks[third_party] = _Streak(rejected)
         return False
 
-    def _take(self, host: str, scope: str) -> _Streak | None:
-        """Remove the streak of *host*, and return it unless a scope other than *scope* has ended it."""
-        streak = self._streaks.pop(host, None)
+    def _take(self, third_party: str, scope: str) -> _Streak | None:
+        """Remove the streak of *third_party*, and return it unless a scope other than *scope* has ended it."""
+        streak = self._streaks.pop(third_party, None)
         return streak if streak is not None and streak.succeeded in ("", scope) else None
