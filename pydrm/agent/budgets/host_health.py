@@ -47,7 +47,7 @@ class HostHealth:
         self._cache: dict[str, tuple[float, str]] = {}
         self._next_scan_at = float("-inf")  # when the scans so far are back within their share of the time
 
-    def work(self, third_party: str, rejected: str) -> bool:
+    def has_other_open(self, third_party: str, rejected: str) -> bool:
         """
         Return whether a resource other than *rejected* is open at *third_party*.
 

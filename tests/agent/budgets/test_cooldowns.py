@@ -16,7 +16,7 @@ pytestmark = pytest.mark.pure
 def test_only_a_request_begun_after_the_cooldown_resets_it(is_later, is_alone):
     subject = limiter(clock := Clock())
     gate, other = (subject.gate((id, 0), token, API, None) for token, id in enumerate("xy"))
-    other.record(works=True)
+    other.record(is_open=True)
     for _ in range(3):
         began = clock.time
         clock.time += max(gate.start_cooldown(None, "503", spares_others=is_alone) for _ in range(16)) + 0.3

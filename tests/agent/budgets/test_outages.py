@@ -213,12 +213,12 @@ def test_thousands_of_simultaneous_rate_limits_do_not_starve_the_loop() -> None:
     subject, assignments = neighbours(*hosts)
 
     for host in hosts:
-        subject.work(host, rejected=host)
+        subject.has_other_open(host, rejected=host)
     assert assignments.looks == 1
 
     for _ in range(100):
         for host in hosts[:100]:
-            subject.work(host, rejected=host)
+            subject.has_other_open(host, rejected=host)
         assignments.now_s += 0.1
     assert assignments.looks * CHECK_INTERVAL_S <= 0.12 * assignments.now_s
 
@@ -229,18 +229,18 @@ def test_cheap_checks_are_not_deferred() -> None:
     subject, assignments = neighbours(*hosts)
     assignments.look_s = 0.0001
 
-    assert all(subject.work(host, rejected="r1") for host in hosts)
+    assert all(subject.has_other_open(host, rejected="r1") for host in hosts)
 
 
 def test_cached_open_state_is_used_until_the_next_check() -> None:
     subject, assignments = neighbours("busy.example.com", "other.example.com")
-    assert subject.work("busy.example.com", rejected="r1")
+    assert subject.has_other_open("busy.example.com", rejected="r1")
     assignments.now_s += 2
-    assert not subject.work("other.example.com", rejected="other.example.com")
+    assert not subject.has_other_open("other.example.com", rejected="other.example.com")
 
-    assert subject.work("busy.example.com", rejected="r1")
+    assert subject.has_other_open("busy.example.com", rejected="r1")
     assert assignments.looks == 2
 
     assignments.clear()
     assignments.now_s += 2
-    assert not subject.work("busy.example.com", rejected="r1")
+    assert not subject.has_other_open("busy.example.com", rejected="r1")

@@ -65,7 +65,7 @@ class Node:
 
 
 def opened(gate: Gate) -> Gate:
-    gate.record(works=True)
+    gate.record(is_open=True)
     return gate
 
 
@@ -282,7 +282,7 @@ def test_cooldowns_stop_doubling_only_once_a_connection_of_their_scope_has_worke
     limited, gate = node.connection("limited"), node.connection("other", has_credentials=other == "own scope")
     node.clock.time += limited.start_cooldown(None, "429") + 1
     gate.entered_at = node.clock.time
-    gate.record(works=other != "closed")
+    gate.record(is_open=other != "closed")
     if other != "greeted":
         node.established.add("other")
 

@@ -95,9 +95,9 @@ def test_a_connection_that_is_accepted_and_then_rate_limited_is_no_success() -> 
     other, *limited = accounts(limiter(Clock()), 4)
 
     for gate in limited:
-        gate.record(works=True)
+        gate.record(is_open=True)
         gate.start_cooldown(None, "1013")
-        gate.record(works=False)
+        gate.record(is_open=False)
 
     assert other.in_cooldown
 
