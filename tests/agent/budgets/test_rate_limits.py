@@ -156,7 +156,7 @@ def test_long_delay_stops_the_host_for_a_minute_and_the_resource_for_all_of_it()
 
     limited.start_cooldown(HOUR_S, "429")
 
-    assert (node.left_s(), node.left_s(limited.own)) == (SHARED_MAX_S, HOUR_S)
+    assert (node.left_s(), node.left_s(limited.resource_cooldown)) == (SHARED_MAX_S, HOUR_S)
 
 
 def test_long_delays_of_one_customers_resources_stop_the_host_only_once():

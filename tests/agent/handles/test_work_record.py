@@ -28,7 +28,7 @@ def verdict(record):
 def test_failure_is_dated_from_the_first_in_a_row(scope):
     threshold = {Scope.SESSION: 3, Scope.SILENCE: 3, Scope.MESSAGE: 3, Scope.HANDLER: 2}.get(scope, 1)
     record = fail(WorkRecord(), scope, THEIRS, *range(1, threshold))
-    assert not record.is_failing and not record.is_own
+    assert not record.is_failing and not record.has_changed_here
 
     fail(record, scope, THEIRS, threshold)
 
