@@ -93,7 +93,7 @@ class EarlyAttempts(msgspec.Struct, gc=False):
             waiting.close()
         return self.is_early
 
-    async def turn(self) -> None:
+    async def wait_for_spacing(self) -> None:
         """Wait until rule 2 allows an early attempt that doesn't end a wait, and record that one begins."""
         while (left_s := self._left_s()) > _SOON_S:
             await self._clock.sleep(left_s)

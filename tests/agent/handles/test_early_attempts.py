@@ -104,7 +104,7 @@ def test_request_takes_effect_after_a_delay_that_grows_while_it_waits(ends_a_wai
         early = EarlyAttempts(clock)
         early.postpone(10)
         early.request()
-        waiting = asyncio.create_task(early.wait(clock.sleep(3600)) if ends_a_wait else early.turn())
+        waiting = asyncio.create_task(early.wait(clock.sleep(3600)) if ends_a_wait else early.wait_for_spacing())
         await clock.sleep(5)
 
         early.postpone(60)
