@@ -259,7 +259,7 @@ def test_longest_cooldown_without_a_delay_is_short_for_an_outage_of_a_whole_host
     limited = node.connection("limited", group, names_group=group != API)
 
     # Replicated cooldowns continue the sequence, so begin at its end.
-    node.limiter.cooldowns.heard(group, 60.0)
+    node.limiter.cooldowns.record_started(group, 60.0)
     node.clock.time += 60
     limited.start_cooldown(None, "503" if is_overload else "429", spares_others=is_overload)
 
