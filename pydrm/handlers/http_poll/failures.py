@@ -78,7 +78,7 @@ class Failures:
         if is_page_lost(attempt, before.failures + 1):
             self.return_to_start(attempt.detail)
         position = replace(
-            self._progress.position.alone(),
+            self._progress.position.without_watermark(),
             due_s=now_s + decision.min_s,
             wait_s=decision.min_s,
             failures=before.failures + 1,
@@ -123,7 +123,7 @@ class Failures:
     def return_to_start(self, why: str) -> bool:
         """Continue with the first page of the list, if this is a later one. Return whether it was."""
         position = self._progress.position
-        start = position.returned()
+        start = position.first_page_after_failure()
         if start is None:
             return False
         logger.warning(

@@ -108,7 +108,7 @@ class Fetcher:
             is_link_old = self._pagination is not None and self._pagination.is_link_old
             if is_link_old and self._failures.return_to_start(attempt.detail):
                 return LinkOutdated()
-            if position.target and position.returned() is None:
+            if position.target and position.first_page_after_failure() is None:
                 remedy = f"; if its cursor has expired: pydrm checkpoint {quote(self._plan.id)} --clear"
                 attempt = attrs.evolve(attempt, detail=attempt.detail + remedy)
         return self._failures.poll_failed(attempt, response.body)

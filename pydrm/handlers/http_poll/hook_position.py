@@ -57,6 +57,6 @@ class HookPosition:
         warn_about_none(self._hold.last_checkpoint, self._hold)
         # The first time, the application may have lost the last response, even if it is from the same target.
         if target != position.target or not self._was_applied:
-            self._progress.save(position.restarted(target).alone())
+            self._progress.save(position.restarted(target).without_watermark())
             self._was_applied = True
         self.discard()

@@ -129,7 +129,7 @@ class Pagination:
             return Reported(after.at(target), changed)
         # After the last page, the next poll begins with the definition's url. An unchanged cursor is kept.
         if step is Step.FOLLOW or before.is_known_page:
-            return Reported(after.rewound(), changed)
+            return Reported(after.first_page_after_last(), changed)
         return Reported(after.at(after.target), changed)
 
     def _record(self, after: PollPosition, fetched: HttpResponse, next: str | None, *, is_complete: bool) -> None:

@@ -95,7 +95,7 @@ class Progress:
         if is_off_schedule or is_claimed_alone or position.differs_from(self._saved):
             self.save(position)
         elif self._hold._calls.is_closing:
-            self.save(position.alone())  # replaces what `save_as_due` has saved
+            self.save(position.without_watermark())  # replaces what `save_as_due` has saved
         else:
             self.move_to(position)
 
@@ -109,10 +109,10 @@ class Progress:
             self.save_as_due()
         elif self.claims:
             # The position is saved without the watermark, so the next holder needs no other record.
-            self.save(self.position.alone())
+            self.save(self.position.without_watermark())
 
     def _due_now(self, position: PollPosition) -> PollPosition:
-        return replace(position.alone(), due_s=self._clock.wall(), wait_s=0.0)
+        return replace(position.without_watermark(), due_s=self._clock.wall(), wait_s=0.0)
 
     def _note_checkpoint(self, position: PollPosition) -> None:
         if position != self._saved and self._hold.valid:

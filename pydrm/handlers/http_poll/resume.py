@@ -49,7 +49,7 @@ def saved_position(plan: PollPlan, hold: Hold, now_s: float, *, claims: bool) ->
     elif saved.shared:
         due_s = due_after_s(plan.id, saved.interval_s, saved.due_s, hold.last_watermark)
         wait_s = saved.wait_s if due_s == saved.due_s else saved.interval_s * (1 + SLEW)
-        saved = replace(saved.alone(), due_s=due_s, wait_s=wait_s)
+        saved = replace(saved.without_watermark(), due_s=due_s, wait_s=wait_s)
     elif not claims and saved.due_s < now_s:
         saved = replace(saved, due_s=phase_after_s(plan.id, plan.interval_s, now_s), wait_s=plan.interval_s)
     return saved.paginated() if plan.next_request else saved

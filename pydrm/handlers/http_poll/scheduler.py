@@ -121,7 +121,7 @@ class Scheduler:
         delayed_s = self._clock.wall() + delay_s if delay_s else 0.0
         is_delayed = delayed_s > self.regular_due_s
         if is_delayed:
-            position = self._due_at(position.alone(), delayed_s)
+            position = self._due_at(position.without_watermark(), delayed_s)
         else:
             # After several pages, the current position has interval 0, so the next poll doesn't use the watermark.
             position = replace(position, interval_s=self._progress.position.interval_s)
@@ -132,7 +132,7 @@ class Scheduler:
         position = self._progress.position
         if position.shared:
             # While this poll waits for its budget, others raise the watermark, which must not claim this poll too.
-            await self._progress.commit(position.alone(), patience_s=self._patience_s)
+            await self._progress.commit(position.without_watermark(), patience_s=self._patience_s)
         await self._starts.may_request(self._hold)
         # Waiting for other claims would turn evenly spaced requests into a burst.
         self._patience_s = 0.0

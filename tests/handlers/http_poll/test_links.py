@@ -62,7 +62,7 @@ def test_links_of_an_older_node_lead_to_the_current_server(link, server):
     adapted = PollPosition("d", 0, 0, target=target, page=1, pages="p" * 8, start=target).adapted(base, "")
 
     assert url_of(adapted.target, base).startswith(f"{server}/")
-    assert url_of(adapted.returned().target, base).startswith(f"{server}/")
+    assert url_of(adapted.first_page_after_failure().target, base).startswith(f"{server}/")
     assert adapted.adapted(base, "") == adapted
 
 
