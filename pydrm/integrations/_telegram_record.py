@@ -313,6 +313,7 @@ class UpdateRecord:
             may_have_closed = id in self._running and self._running[id].may_have_closed
             if not may_have_closed:
                 self._attempts[id] = earlier
+            # When the listener may have sent SIGTERM, the close counts as an attempt. After too many, a mark stays.
             elif earlier.number < ATTEMPTS_MAX:
                 self._attempts[id] = _Attempts(earlier.number + 1)
 
