@@ -25,13 +25,15 @@ def released(name):
 @pytest.mark.slow
 def test_deploy_and_rollback_keep_positions_tokens_and_definitions(tmp_path, monkeypatch):
     old, new, schema = released("app.py"), (ROOT / EXAMPLE / "app.py").read_text(), released("schema.sql")
-    upgrade = re.search(r"create view streams.*\n.*", (ROOT / EXAMPLE / "README.md").read_text())[0]
+    view_to_table, upgrade = re.findall(r"(?s)```sql\n(.*?)```", (ROOT / EXAMPLE / "README.md").read_text())
 
-    async def serve_one_event(provider, code):
+    async def serve_one_event(provider, code, migration=None):
         exec(code, app := {"__name__": "app"})
         async with app["lifespan"](app["app"]):
             await until(lambda: provider.sockets[1])
             assert provider.resumed_after[1] == len(provider.events[1])
+            if migration:
+                await asyncio.to_thread(database.execute, migration)
             provider.emit(1)
             await until(lambda: database.execute("select from events").rowcount >= len(provider.events[1]))
             definitions = [app["drm"].get(id) for id in ("link-1", "hook-1")]
@@ -48,6 +50,8 @@ def test_deploy_and_rollback_keep_positions_tokens_and_definitions(tmp_path, mon
             database.execute(upgrade)
             for code in (new, old, new):
                 assert await serve_one_event(provider, code) == definitions
+            for migration in (view_to_table, None):
+                assert await serve_one_event(provider, new, migration) == definitions
             assert provider.rejections[1] == []
 
     with postgres(tmp_path) as server:
@@ -59,4 +63,4 @@ def test_deploy_and_rollback_keep_positions_tokens_and_definitions(tmp_path, mon
             database.execute(schema)
             asyncio.run(scenario())
 
-            assert database.execute("select seq from events order by id").fetchall() == [(1,), (2,), (3,), (4,)]
+            assert database.execute("select seq from events order by id").fetchall() == [(n,) for n in range(1, 7)]
