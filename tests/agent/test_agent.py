@@ -18,6 +18,7 @@ from pydrm.core.commands.handles import Release, Report
 from pydrm.core.state.records.assignments import Condition, Phase
 from pydrm.errors import DiskFailed, Permanent, Temporary, Unavailable
 from tests.agent.agent_cluster import Actor, AgentCluster, refusing, run_scenario, until
+from tests.agent.scripted import in_virtual_time
 from tests.core.build import numbered
 
 
@@ -1053,3 +1054,65 @@ def test_releases_are_batched() -> None:
         assert len(releases) <= 20
 
     run_scenario(scenario)
+
+
+@in_virtual_time
+async def test_node_holds_nothing_once_its_lease_has_expired_even_before_it_is_fenced() -> None:
+    cluster = AgentCluster()
+    node = cluster.add_node("a")
+    cluster.add("r")
+    await until(lambda: node.agent.holds("r"))
+
+    node.lease.deadline = float("-inf")
+
+    assert not node.agent.holds("r")
+
+
+@in_virtual_time
+async def test_late_call_of_the_watchdog_closes_no_valid_handle() -> None:
+    cluster = AgentCluster()
+    node = cluster.add_node("a")
+    cluster.add("r")
+    await until(lambda: cluster.is_open("r"))
+
+    node.agent.force_close_expired()
+    await asyncio.sleep(1)
+
+    assert node.actor.runs["r"] == 1
+
+
+@pytest.mark.parametrize("joins_again", [False, True])
+@in_virtual_time
+async def test_closed_agent_opens_nothing_when_it_gets_a_lease_again(joins_again: bool) -> None:
+    """Its process is about to exit, which would cut the connection without a release."""
+    cluster = AgentCluster()
+    node = cluster.add_node("a")
+    cluster.add("r")
+    await until(lambda: cluster.is_open("r"))
+    await node.agent.close()
+
+    if joins_again:
+        node.expire()
+        node.join()
+    else:
+        node.lose_lease()
+        node.regain_lease()
+    await asyncio.sleep(5)
+
+    assert node.actor.runs["r"] == 1
+
+
+@in_virtual_time
+async def test_closed_agent_releases_what_no_other_node_takes() -> None:
+    """The next node to start would otherwise wait for this one's lease to expire."""
+    cluster = AgentCluster()
+    node = cluster.add_node("a")
+    cluster.add("r")
+    await until(lambda: cluster.is_open("r"))
+    token = cluster.claim("r").token
+    await node.agent.close()
+    cluster.drain("a")
+
+    node.agent.release_all()
+
+    await until(lambda: token in cluster.released(), 5)

@@ -74,6 +74,21 @@ def test_least_waits_of_a_poll(attempt, interval_s, waits):
     assert found == waits
 
 
+@pytest.mark.parametrize(("status", "counts"), [(429, False), (503, True)])
+@pytest.mark.parametrize("cooldown_s", [None, 2.0])
+def test_poll_without_a_requested_delay_fails_at_an_overload_but_not_at_a_rate_limit(status, counts, cooldown_s):
+    """Counting rate limits would move and then quarantine a poll that only has to wait."""
+    assert decide(response(status, 0), POLL, cooldown_s=cooldown_s, interval_s=600).counts == counts
+
+
+def test_410_from_a_proxy_stops_nothing():
+    assert decide(FailedAttempt("the proxy responded with HTTP 410", 410)).step is WAIT
+
+
+def test_rate_limit_is_no_reason_to_try_another_node_whatever_its_status():
+    assert (response(403).may_be_local, response(403, 60).may_be_local) == (True, False)
+
+
 @pytest.mark.parametrize("policy", [POLL, WEBHOOK], ids=["poll", "webhook"])
 def test_request_moves_only_after_a_status_that_may_depend_on_the_node(policy):
     moving = [status for status in range(400, 600) if status != 410 and not decide(response(status), policy).stays]

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from pydrm.agent.handles.failure import FailedAttempt
 from pydrm.core.state.records.failures import Scope
 from pydrm.errors import Reconnect, Temporary
 from pydrm.system.backoff import Backoff
@@ -191,3 +192,61 @@ async def test_failures_on_earlier_holders_are_added_to_the_backoff_once():
         tries.append(backoff.tries)
 
     assert 1 < tries[0] == tries[1] - 1
+
+
+@in_virtual_time
+async def test_reconnect_waits_for_the_delay_that_its_kind_names():
+    provider = Provider(raising(lambda: FailedAttempt("", wait_s=30).attach(Reconnect("the stream has ended"))))
+    provider.add("r")
+    await asyncio.sleep(20)
+
+    assert len(provider.attempts["r"]) == 1
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+@in_virtual_time
+async def test_connection_that_is_replaced_again_and_again_backs_off(is_replaced):
+    async def script(hold):
+        if is_replaced:
+            hold._attempts.replaced()
+        raise Reconnect("again")
+
+    provider = Provider(script)
+    provider.add("r")
+    await asyncio.sleep(5)
+
+    assert len(provider.attempts["r"]) <= 11
+
+
+@in_virtual_time
+async def test_resource_that_must_stay_since_its_first_failure_is_not_given_up():
+    """A move would discard the message that it is retrying."""
+
+    async def script(hold):
+        hold.retrying("lost")
+        await asyncio.sleep(5)
+        hold.stays = True
+        await asyncio.Event().wait()
+
+    provider = Provider(script, "ab")
+    provider.add("r")
+    await asyncio.sleep(30)
+
+    assert len(provider.attempts["r"]) == 1
+
+
+@in_virtual_time
+async def test_outage_that_ends_during_an_attempt_ends_the_backoff_after_it(monkeypatch):
+    async def script(hold):
+        await asyncio.sleep(2)
+        raise TimeoutError
+
+    monkeypatch.setattr(Backoff, "next_s", lambda self: 15.0)
+    provider = Provider(script)
+    provider.add("r")
+    await asyncio.sleep(1)
+
+    provider.handle("r").end_backoff(in_app=False)
+    await asyncio.sleep(10)
+
+    assert len(provider.attempts["r"]) == 2
