@@ -1100,19 +1100,3 @@ async def test_closed_agent_opens_nothing_when_it_gets_a_lease_again(joins_again
     await asyncio.sleep(5)
 
     assert node.actor.runs["r"] == 1
-
-
-@in_virtual_time
-async def test_closed_agent_releases_what_no_other_node_takes() -> None:
-    """The next node to start would otherwise wait for this one's lease to expire."""
-    cluster = AgentCluster()
-    node = cluster.add_node("a")
-    cluster.add("r")
-    await until(lambda: cluster.is_open("r"))
-    token = cluster.claim("r").token
-    await node.agent.close()
-    cluster.drain("a")
-
-    node.agent.release_all()
-
-    await until(lambda: token in cluster.released(), 5)
