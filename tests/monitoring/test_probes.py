@@ -61,7 +61,7 @@ def test_a_node_that_waits_for_others_is_alive_and_says_whom_it_waits_for(tmp_pa
         drm = ResourceManager(cluster="orders", node="a", bind=peers["a"], peers=peers, data_dir=tmp_path)
         async with drm.lifespan():
             assert seen(drm) == (200, 503)
-            assert "b cannot be reached" in told(drm.probes(), "/readyz")[1]
+            await until(lambda: "b cannot be reached" in told(drm.probes(), "/readyz")[1])
 
     with Ports() as ports:
         asyncio.run(program(ports))

@@ -88,7 +88,7 @@ def test_the_server_starts_without_the_other_replicas_and_stops_without_them(tmp
         peers = {name: f"127.0.0.1:{ports.reserve()}" for name in "ab"}
         drm, _ = holder(bind=peers["a"], peers=peers, data_dir=tmp_path)
         async with asyncio.timeout(PATIENCE_S), drm.lifespan():
-            assert "b cannot be reached" in drm.status()["problem"]
+            await until(lambda: "b cannot be reached" in drm.status()["problem"])
 
     with Ports() as ports:
         asyncio.run(program(ports))
