@@ -7,7 +7,6 @@ becomes a resource's status, where an outage, a wrong password and a full pool w
 
 from __future__ import annotations
 
-import re
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -68,7 +67,8 @@ class Logins:
 def _cause_first(error: psycopg.Error) -> str:
     """Return the cause and then the server's address, because a status cuts off the end of a long error."""
     line = str(error).partition("\n")[0]  # further lines have hints and the other addresses
-    if match := re.search(r"connection to server (.+?) failed: (?:FATAL: +)?(.+)", line):
-        address, cause = match.groups()
-        return f"{cause} (server {address})"
-    return line
+    _, _, rest = line.partition("connection to server ")
+    address, _, cause = rest.partition(" failed: ")
+    if not cause:
+        return line
+    return f"{cause.removeprefix('FATAL:').lstrip()} (server {address})"
