@@ -145,11 +145,11 @@ def test_window_for_bulk_data(ending):
     results = []
 
     for now in range(100, 2100, 100):
-        proposals.give_up(now)
+        proposals.fail_overdue(now)
         proposals.add(encode_command(Publish("e", "topic", bytes(200_000), "")), now + 1, results.append)
         [request] = decode_entry(encode_entry(proposals.due(now)))
         if ending == "timed out":
-            proposals.give_up(now + 50)
+            proposals.fail_overdue(now + 50)
         elif ending == "lease lost":
             proposals.joined(("a", now))
         else:

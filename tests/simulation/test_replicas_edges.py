@@ -136,7 +136,7 @@ def test_a_survivor_that_has_begun_to_stop_does_not_take_over(monkeypatch: pytes
     request, survivors = discovery.Discovery.request, list(cluster.nodes)
 
     async def stops_first(self, address, spec, *, commit):
-        cluster.nodes[spec.voters[0].name.partition("-")[0]]._replica.give_up_vote()
+        cluster.nodes[spec.voters[0].name.partition("-")[0]]._replica.hand_over_vote()
         return await request(self, address, spec, commit=commit)
 
     with monkeypatch.context() as patch:

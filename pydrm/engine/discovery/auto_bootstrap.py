@@ -202,7 +202,7 @@ class AutoBootstrap:
         except PodListFailed:
             return await self._replica.probe_all()
         probed, pods = await self._probe_pods(pods, everyone=True)
-        awaited = [pod for pod in expected(await _with_ports(pods, probed, mine), mine) if not pod.may_be_given_up]
+        awaited = [pod for pod in expected(await _with_ports(pods, probed, mine), mine) if not pod.may_be_skipped]
         return replace(probed, listed=tuple(filter(None, _addresses(awaited, mine))), unresolved="")
 
     async def _probe_pods(self, pods: list[Pod], *, everyone: bool) -> tuple[ProbeResults, list[Pod]]:

@@ -59,7 +59,7 @@ class Proposals:
         self._window = Window()
         # A request stays here after its caller has timed out, because its data is still on the way.
         self._in_window: dict[int, _Proposal] = {}
-        self._now = self._checked_at = self._gave_up_at = 0.0
+        self._now = self._checked_at = self._scanned_at = 0.0
 
     def add(self, command: bytes, deadline: float, resolve: Resolve) -> None:
         """
@@ -152,16 +152,16 @@ class Proposals:
         proposal = self._in_window.pop(sequence)
         self._window.release(len(proposal.command), applied_at - proposal.sent_at, others_wait=bool(self._bulk))
 
-    def give_up(self, now: float) -> None:
+    def fail_overdue(self, now: float) -> None:
         """
         Fail the requests whose deadline has passed.
 
         Call it at each tick, since it also sets the time for `applied`. It scans the requests at most every `_CHECK_S`.
         """
         self._now = now
-        if now - self._gave_up_at < _CHECK_S:
+        if now - self._scanned_at < _CHECK_S:
             return
-        self._gave_up_at = now
+        self._scanned_at = now
         if late := [p for p in (*self._unsent, *self._bulk) if p.deadline <= now]:
             self._unsent = [p for p in self._unsent if p.deadline > now]
             self._bulk = deque(p for p in self._bulk if p.deadline > now)

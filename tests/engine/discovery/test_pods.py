@@ -124,7 +124,7 @@ def test_running_replica_that_rejects_connections_is_never_given_up(port: Port):
     """Some network plugins enforce a policy by refusing connections, and the replica behind it may have quorum."""
     rejecting = pod(2, port=port)
 
-    assert not rejecting.may_be_given_up
+    assert not rejecting.may_be_skipped
     assert "pydrm" not in why(step([pod(1), rejecting, pod(3, is_running=False, port=port)], new(1)))
 
 

@@ -143,9 +143,9 @@ def test_after_its_deadline_a_request_fails_with_an_unknown_outcome():
     callers.propose("y", deadline=START + 4)
     callers.due()
 
-    callers.proposals.give_up(START + 1.9)
+    callers.proposals.fail_overdue(START + 1.9)
     before = callers.reasons()
-    callers.proposals.give_up(START + 2)
+    callers.proposals.fail_overdue(START + 2)
 
     assert before == []
     [(caller, reason)] = callers.reasons()
@@ -161,7 +161,7 @@ def test_failed_request_is_no_longer_pending():
     callers = joined()
     callers.propose("x", deadline=START + 2)
     callers.due()
-    callers.proposals.give_up(START + 2)
+    callers.proposals.fail_overdue(START + 2)
     callers.propose("y")
 
     assert callers.due(START + 2) == [request("y", 2, 2)]
@@ -172,7 +172,7 @@ def test_a_caller_whose_request_was_never_sent_is_told_so():
     callers = Callers()
     callers.propose("x", deadline=START + 2)
 
-    callers.proposals.give_up(START + 2)
+    callers.proposals.fail_overdue(START + 2)
     callers.proposals.joined(CLIENT)
 
     assert callers.reasons() == [("x", "no quorum within the timeout. Retry the call")]
@@ -211,7 +211,7 @@ def test_when_the_engine_stops_every_caller_gets_its_error():
 
     callers.proposals.abandon(failure)
     callers.proposals.abandon(Unavailable("again"))
-    callers.proposals.give_up(START + 1000)
+    callers.proposals.fail_overdue(START + 1000)
 
     assert callers.told == [("y", failure), ("x", failure)]
 
@@ -233,7 +233,7 @@ def test_bulk_data_waits_in_order_and_other_requests_overtake_it():
     callers.propose("small")
     overtaking = callers.due()
 
-    callers.proposals.give_up(START)
+    callers.proposals.fail_overdue(START)
     callers.proposals.applied(first[0].id, Done())
 
     assert [one.command.id for one in first] == ["e0", "e1", "e2"]
@@ -245,11 +245,11 @@ def test_data_of_a_caller_that_timed_out_fills_the_window_until_it_counts_as_los
     """Otherwise callers with short timeouts could send without limit."""
     callers = publishing(4, deadline=START + 0.1)
     callers.due()
-    callers.proposals.give_up(START + 0.2)
+    callers.proposals.fail_overdue(START + 0.2)
     callers.proposals.add(encode_command(Publish("later", "t", b"", "")), START + 100, lambda result: None)
     meanwhile = callers.due(START + 0.2)
 
-    callers.proposals.give_up(START + 10)
+    callers.proposals.fail_overdue(START + 10)
 
     assert meanwhile == []
     assert [one.command.id for one in callers.due(START + 10)] == ["later"]
@@ -266,7 +266,7 @@ def test_window_grows_with_distance_and_shrinks_on_a_narrow_link(latency_s, each
             arrivals.append((free_at + latency_s, one.id))
         sizes.append(len(arrivals))
         now, id = arrivals.pop(0)
-        callers.proposals.give_up(now)
+        callers.proposals.fail_overdue(now)
         callers.proposals.applied(id, Done())
 
     assert min(sizes[20:]) == in_flight
