@@ -51,7 +51,7 @@ class FlowControl(asyncio.BaseProtocol):
         self._loop = asyncio.get_running_loop()
         self._slice_bytes = _SLICE_BYTES
         self._is_full = False
-        self._next_turn: asyncio.Handle | None = None
+        self._next_parse: asyncio.Handle | None = None
         self._close_timer: asyncio.TimerHandle | None = None
         self._pongs = 0
         self._latest_pong: bytes | None = None
@@ -67,7 +67,7 @@ class FlowControl(asyncio.BaseProtocol):
         """Record that the queue has room again."""
         self._is_full = False
         if self.unparsed is not None:
-            self._next_turn = self._next_turn or self._loop.call_soon(self._take_turn)
+            self._next_parse = self._next_parse or self._loop.call_soon(self._parse_rest)
         elif not self.transport.is_closing():
             self.transport.resume_reading()
 
@@ -162,7 +162,7 @@ class FlowControl(asyncio.BaseProtocol):
                 if self._flood_ends_at is None:
                     self._usual_slice_bytes, self._slice_bytes = self._slice_bytes, SMALL_SLICE_BYTES
                 self._flood_ends_at = self._loop.time() + _FLOOD_S
-                self._next_turn = self._loop.call_soon(self._take_turn)
+                self._next_parse = self._loop.call_soon(self._parse_rest)
                 if not self.transport.is_closing():
                     self.transport.pause_reading()
                 return data
@@ -170,8 +170,8 @@ class FlowControl(asyncio.BaseProtocol):
             self._flood_ends_at, self._slice_bytes = None, self._usual_slice_bytes
         return None
 
-    def _take_turn(self) -> None:
-        data, self.unparsed, self._next_turn = self.unparsed, None, None
+    def _parse_rest(self) -> None:
+        data, self.unparsed, self._next_parse = self.unparsed, None, None
         if data:
             self.unparsed = self._parse_slices(data)
         if self.unparsed is None:

@@ -184,7 +184,7 @@ def test_only_the_middle_frames_of_messages_count_as_a_flood(
 
     async def scenario() -> None:
         async with connected(each_transport, SelfSigned(tmp_path / "server"), queue=5000) as (connection, wire):
-            with calls_per_iteration(FlowControl, "_take_turn") as turns:
+            with calls_per_iteration(FlowControl, "_parse_rest") as turns:
                 wire.write(message * 1000)
                 assert [await connection.recv() for _ in range(1000)] == ["text"] * 1000
                 await asyncio.sleep(0)
