@@ -28,7 +28,7 @@ from pydrm.agent.pacing.arrivals import Arrivals
 from pydrm.agent.reports.report_queue import ReportQueue
 from pydrm.core.command_table import supports
 from pydrm.core.commands.handles import HandleRef, Postpone
-from pydrm.core.decide.budgets import scope_name
+from pydrm.core.decide.budgets import cooldown_name
 from pydrm.core.decide.placement.placement import may_postpone
 from pydrm.core.state.records.assignments import Assignment, AssignmentKey, Condition, Phase
 from pydrm.core.state.records.definitions import Record
@@ -116,7 +116,7 @@ class WaitingMoves:
         """Return whether the handle with *token* must wait for its turn in `arrivals` (rule 2)."""
         if not self._waits(assignment, record):
             return False
-        if self._limiter.cooldowns.is_active(scope_name(assignment.resource, third_party)):
+        if self._limiter.cooldowns.is_active(cooldown_name(assignment.resource, third_party)):
             return False  # it would keep other customers out of the window until its own cooldown ends
         state = self._node.cluster.state
         if assignment.group in state.per_node and assignment.group not in state.in_cooldown:

@@ -162,7 +162,7 @@ def test_webhooks_of_one_group_share_a_limit():
 
 
 @in_virtual_time
-async def test_only_a_new_connection_of_another_node_in_the_same_scope_counts():
+async def test_only_a_new_connection_of_another_node_of_the_same_tenant_counts():
     cluster = Provider(working, nodes="b")
     health = HostHealth(cluster, LoopClock(), lambda definition: API)
     cluster.add("r", group="shop", host=API)

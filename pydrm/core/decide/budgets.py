@@ -226,11 +226,11 @@ def _kept(budget: Budget, per_node: int | None = None) -> Change:
     return BudgetChanged(budget, per_node) if budget.limits or budget.cooldowns else BudgetDropped(budget.group)
 
 
-def scope_name(resource: str, third_party: str) -> str:
+def cooldown_name(resource: str, third_party: str) -> str:
     """
     Return the name of a resource's own cooldown, or of the wide one for "*". It applies only at *third_party*.
 
-    A name that is too long is truncated, and `split_scope` then no longer returns its parts.
+    A name that is too long is truncated, and `split_cooldown_name` then no longer returns its parts.
     """
     name = f"{resource}@{third_party}"
     if len(name) > GROUP_CHARACTERS_MAX:

@@ -25,7 +25,7 @@ from pydrm.core.state.changes import (
 from pydrm.core.state.event_store import CLEANUP_EVENTS_MAX
 from pydrm.core.state.event_store_changes import SubscriptionEnded
 from pydrm.core.state.records.assignments import Assignment, AssignmentKey, Holder, Phase
-from pydrm.core.state.records.budgets import split_scope
+from pydrm.core.state.records.budgets import split_cooldown_name
 from pydrm.core.state.records.checkpoints import Checkpoint, KeptCheckpoint
 from pydrm.core.state.records.definitions import Definition, Record
 from pydrm.core.state.records.failures import Failing
@@ -210,7 +210,7 @@ class Draft:
         if self._own_cooldowns is None:
             self._own_cooldowns = {}
             for name in self._state.in_cooldown:
-                self._own_cooldowns.setdefault(split_scope(name)[0], []).append(name)
+                self._own_cooldowns.setdefault(split_cooldown_name(name)[0], []).append(name)
         for name in sorted(self._own_cooldowns.pop(definition.id, ())):
             budget = self._state.budgets.get(name)
             # A group may be named after an email address.

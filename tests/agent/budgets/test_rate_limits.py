@@ -51,7 +51,7 @@ class Node:
         return self.limiter.paces.active(name).per_s
 
     async def warm_up_pace(self, gate: Gate) -> None:
-        """Start a pace for the scope of *gate*, and let a few of its requests succeed."""
+        """Start a pace for the tenant of *gate*, and let a few of its requests succeed."""
         gate.start_cooldown(1.0, "429")
         for _ in range(5):
             await gate.may_request()
@@ -74,7 +74,7 @@ def delays_start(gate: Gate) -> bool:
     return any(map(gate._limiter.cooldowns.is_active, gate.cooldowns))
 
 
-# --- rule 1: the narrowest scope -------------------------------------------------------------------------------------
+# --- rule 1: the narrowest cooldown --------------------------------------------------------------------------------
 
 
 def test_group_that_is_named_after_the_host_stops_the_whole_host():
@@ -96,7 +96,7 @@ def test_connection_with_its_own_credentials_stays_closed_during_its_own_cooldow
     assert (delays_start(limited), delays_start(other)) == (True, False)
 
 
-def test_connection_without_a_scope_stays_closed_after_the_host_has_resumed():
+def test_connection_without_a_tenant_stays_closed_after_the_host_has_resumed():
     node = Node()
     limited, other = node.connection("limited"), node.connection("other")
 
@@ -115,7 +115,7 @@ def test_webhook_starts_during_its_own_cooldown_and_only_its_requests_wait():
     assert (delays_start(webhook), webhook.in_cooldown) == (False, True)
 
 
-def test_wide_cooldown_spares_a_resource_without_a_scope():
+def test_wide_cooldown_spares_a_resource_without_a_tenant():
     node = Node()
     plain = node.connection("plain")
     new = node.connection("new", has_credentials=True)
@@ -275,11 +275,11 @@ def test_overload_during_a_cooldown_waits_for_its_end_although_others_are_open()
 
 
 @pytest.mark.parametrize(
-    ("other", "starts_over"), [("established", True), ("greeted", False), ("closed", False), ("own scope", False)]
+    ("other", "starts_over"), [("established", True), ("greeted", False), ("closed", False), ("own tenant", False)]
 )
-def test_cooldowns_stop_doubling_only_once_a_connection_of_their_scope_has_worked(other, starts_over):
+def test_cooldowns_stop_doubling_only_once_a_connection_of_their_tenant_has_worked(other, starts_over):
     node = Node()
-    limited, gate = node.connection("limited"), node.connection("other", has_credentials=other == "own scope")
+    limited, gate = node.connection("limited"), node.connection("other", has_credentials=other == "own tenant")
     node.clock.time += limited.start_cooldown(None, "429") + 1
     gate.entered_at = node.clock.time
     gate.record(is_open=other != "closed")

@@ -10,7 +10,7 @@ from aiohttp import web
 from pydrm import Hold, HttpPoll, Resource, ResourceManager, Temporary, Webhook
 from pydrm.agent.budgets.limiter import Gate, Limiter
 from pydrm.agent.budgets.rate_limits import SHARED_MAX_S, has_own_credentials
-from pydrm.agent.budgets.widening import ESCALATED_COOLDOWN_S, SCOPES
+from pydrm.agent.budgets.widening import ESCALATED_COOLDOWN_S, TENANTS
 from tests.agent.agent_cluster import Actor, AgentCluster, run_scenario
 from tests.agent.budgets.build import API, Clock, limiter
 from tests.handlers.http_server import site
@@ -43,7 +43,7 @@ def test_accounts_behind_one_limit_run_into_it_slowly() -> None:
             waiting.pop().start_cooldown(HOUR_S, "429")
         clock.time += ESCALATED_COOLDOWN_S
 
-    assert 100 - len(waiting) == 4 * SCOPES
+    assert 100 - len(waiting) == 4 * TENANTS
 
 
 def test_an_account_that_succeeded_waits_only_after_its_own_rate_limit() -> None:

@@ -10,7 +10,7 @@ from pydrm import ClusterRefused
 from pydrm.core.commands.budgets import SetBudget
 from pydrm.core.commands.handles import HandleReport, Report
 from pydrm.core.commands.resources import PauseResources
-from pydrm.core.decide.budgets import scope_name
+from pydrm.core.decide.budgets import cooldown_name
 from pydrm.core.protocol_history import Since
 from pydrm.core.state import history
 from pydrm.core.state.records.assignments import Condition
@@ -145,7 +145,7 @@ def test_why_gives_a_remedy_for_a_budget_wait():
 
 @pytest.mark.parametrize("id", ["r", "r" * 250])
 def test_why_finds_the_cooldown_of_one_resource_even_if_its_name_is_truncated(id: str):
-    built, name = timed_cluster(1), scope_name(id, "api.example.com")
+    built, name = timed_cluster(1), cooldown_name(id, "api.example.com")
     built.apply(add(id))
     built.start_cooldown(name, 30_000)
 

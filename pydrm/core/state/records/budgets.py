@@ -67,7 +67,7 @@ class Budget(msgspec.Struct, frozen=True, gc=False, array_like=True):
         )
 
 
-def split_scope(name: str) -> tuple[str, str]:
+def split_cooldown_name(name: str) -> tuple[str, str]:
     """Return the resource and the third party of a cooldown named "ID@HOST". The resource of any other is ""."""
     resource, _, third_party = name.rpartition("@")
     return resource, third_party
