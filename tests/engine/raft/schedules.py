@@ -10,9 +10,9 @@ from pydrm.engine.raft import raft
 from tests.engine.raft_world import World
 
 
-def led_by_a(names: str = "abc") -> World:
+def led_by_a(names: str = "abc", voters: str = "") -> World:
     """Return a fully connected cluster led by node a."""
-    world = World(names)
+    world = World(names, voters=voters)
     world.start()
     world.elect("a")
     world.calm(0.3)
@@ -31,6 +31,19 @@ def deliver(world: World, here: str, there: str, most: int = 1_000_000) -> int:
     arrived = world.deliver(here, there, most)
     tick(world, there)
     return arrived
+
+
+def time_out(world: World, name: str) -> raft.Raft:
+    """Let the election timeout of *name* expire, and return its `Raft`. Its requests stay in the outbox."""
+    member = world.members[name].running
+    world.clock.seconds += raft.ELECTION_TIMEOUT_MAX_S
+    member.tick()
+    return member
+
+
+def recipients(member: raft.Raft, frame_type: type) -> list[str]:
+    """Return the recipient of each frame of that type in the outbox."""
+    return [peer for peer, frame in member.outbox if isinstance(frame, frame_type)]
 
 
 def last_index(world: World, name: str) -> int:
