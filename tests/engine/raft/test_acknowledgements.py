@@ -76,6 +76,17 @@ def test_the_leader_may_commit_as_soon_as_its_own_disk_makes_the_majority():
     assert (before, leader.running.may_commit) == (False, True)
 
 
+def test_commit_after_the_leaders_sync_needs_no_further_acknowledgement():
+    world, command = without_the_leaders_disk("ab")
+    leader = world.members["a"]
+
+    del leader.disk_catches_up
+    leader.disk_catches_up()
+    leader.tick()
+
+    assert applied(world, "a", command)
+
+
 def test_counting_every_ack_would_commit_before_the_leaders_sync(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(Acknowledgements, "countable", 1_000_000)
 

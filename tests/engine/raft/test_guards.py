@@ -65,6 +65,12 @@ def test_new_entries_at_the_log_end_are_unchanged():
     assert drop_known_entries(log(1, 1, 2), message, 1) == (message, None)
 
 
+def test_entries_that_are_known_to_be_committed_before_they_arrive_are_no_conflict():
+    message = append(3, 2, 2, 2, commit_index=5)
+
+    assert drop_known_entries(log(1, 1, 2), message, 5) == (message, None)
+
+
 def test_existing_entries_are_skipped():
     """A duplicate message only confirms the log up to its last entry."""
     message = append(1, 1, 1, 2, commit_index=3)
