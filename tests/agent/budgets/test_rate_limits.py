@@ -139,6 +139,31 @@ def test_rejections_during_a_wide_cooldown_do_not_count_towards_the_next():
     assert not new.in_cooldown
 
 
+def test_resource_without_a_tenant_does_not_count_towards_a_wide_cooldown():
+    node = Node()
+    new = node.connection("new", has_credentials=True)
+    node.connection("plain").start_cooldown(1.0, "429")
+    node.clock.time += 1
+
+    for id in "ab":
+        node.connection(id, has_credentials=True).start_cooldown(30.0, "429")
+
+    assert not new.in_cooldown
+
+
+@pytest.mark.parametrize(
+    ("group", "options"),
+    [("", {"names_group": True}), (API, {"is_webhook": True}), (API, {"is_webhook": True, "has_credentials": True})],
+    ids=["empty group", "webhook in its host's group", "the same with credentials"],
+)
+def test_resource_whose_group_is_no_tenant_stops_the_host_but_only_for_a_minute(group, options):
+    node = Node()
+
+    node.poll("limited", group, **options).start_cooldown(HOUR_S, "429")
+
+    assert node.left_s() == SHARED_MAX_S
+
+
 # --- rule 2: the host's cooldown is a guess --------------------------------------------------------------------------
 
 
@@ -323,6 +348,81 @@ async def test_resource_that_is_rejected_again_backs_off_alone_unless_the_pace_i
         delays_s.append(limited.start_cooldown(None, "429"))
 
     assert [delay_s >= DEFAULT_BACKOFF_FIRST_S for delay_s in delays_s] == [False, not has_credentials]
+
+
+@in_virtual_time
+async def test_resource_that_is_rejected_again_still_backs_off_alone_after_another_was_replaced():
+    node = Node()
+    limited, other = node.poll("limited"), node.poll("other")
+    node.limiter.forget(other.token)
+    node.poll("replacement")
+    await node.warm_up_pace(limited)
+    await limited.may_request()
+    limited.start_cooldown(None, "429")
+    await limited.may_request()
+
+    assert limited.start_cooldown(None, "429") >= DEFAULT_BACKOFF_FIRST_S
+
+
+@in_virtual_time
+async def test_overloaded_webhook_slows_down_alone_while_others_are_open():
+    node = Node()
+    webhook, _ = node.poll("webhook", "", is_webhook=True), opened(node.poll("other"))
+
+    webhook.start_cooldown(None, "503", spares_others=True)
+
+    assert [node.limiter.paces.active(name) is not None for name in (webhook.tenant, API)] == [True, False]
+
+
+@in_virtual_time
+async def test_rejections_that_arrive_during_a_cooldown_do_not_erase_the_learned_rate():
+    node = Node()
+    limited, other = node.poll("limited"), node.poll("other")
+    await node.warm_up_pace(limited)
+    await limited.may_request()
+    rejected_per_s = node.per_s()
+
+    for _ in range(4):
+        limited.start_cooldown(1.0, "429")
+    for _ in range(8):
+        await other.may_request()
+
+    assert node.per_s() < 1.2 * rejected_per_s
+
+
+@pytest.mark.parametrize("has_succeeded", [False, True])
+@in_virtual_time
+async def test_cooldown_does_not_double_if_a_paced_request_has_succeeded_since_the_last(has_succeeded):
+    node = Node()
+    limited = node.poll("limited")
+    limited.start_cooldown(None, "429")
+    await limited.may_request()
+    if has_succeeded:
+        limited.succeeded()
+    node.clock.time += 2
+    await limited.may_request()
+
+    limited.start_cooldown(None, "429")
+
+    assert node.left_s() // DEFAULT_BACKOFF_FIRST_S == (1 if has_succeeded else 2)
+
+
+@in_virtual_time
+async def test_rejection_of_a_tenant_that_has_left_the_wide_pace_does_not_lower_it():
+    node = Node()
+    for id in "abc":
+        node.poll(id, has_credentials=True).start_cooldown(30.0, "429")
+    limited = node.poll("limited", has_credentials=True)
+    wide = limited.wide
+    for _ in range(3):
+        await limited.may_request()
+    limited.succeeded()
+    wide_per_s = node.per_s(wide)
+    await limited.may_request()
+
+    limited.start_cooldown(None, "429")
+
+    assert node.per_s(wide) == wide_per_s
 
 
 # --- rule 4: an operator ends a cooldown -----------------------------------------------------------------------------
