@@ -6,9 +6,10 @@ import pytest
 
 from pydrm.agent.handles.failure import FailedAttempt
 from pydrm.core.state.records.failures import Scope
-from pydrm.errors import Reconnect, Temporary
+from pydrm.errors import Elsewhere, Reconnect, Temporary
 from pydrm.system.backoff import Backoff
 from tests.agent.agent_cluster import until
+from tests.agent.handles.handlers import given_up
 from tests.agent.scripted import Provider, in_virtual_time, raising, responding, working
 
 pytestmark = pytest.mark.pure
@@ -250,3 +251,119 @@ async def test_outage_that_ends_during_an_attempt_ends_the_backoff_after_it(monk
     await asyncio.sleep(10)
 
     assert len(provider.attempts["r"]) == 2
+
+
+@in_virtual_time
+async def test_outage_that_ends_during_an_attempt_keeps_the_backoff_if_that_attempt_connects(monkeypatch):
+    monkeypatch.setattr(Backoff, "next_s", lambda self: 15.0)
+    provider = Provider(raising(ConnectionResetError, open_s=2))
+    provider.add("r")
+    await asyncio.sleep(1)
+
+    provider.handle("r").end_backoff(in_app=False)
+    await asyncio.sleep(5)
+
+    assert len(provider.attempts["r"]) == 1
+
+
+@in_virtual_time
+async def test_outage_that_ends_during_the_last_attempt_causes_no_other_before_the_move():
+    async def script(hold):
+        await asyncio.sleep(2)
+        raise TimeoutError
+
+    provider = Provider(script, "ab", give_up_after=1)
+    provider.add("r")
+    await asyncio.sleep(1)
+
+    provider.handle("r").end_backoff(in_app=False)
+    await asyncio.sleep(2)
+
+    assert sorted(provider.nodes_of("r")) == ["a", "b"]
+
+
+@in_virtual_time
+async def test_two_outages_that_end_together_cause_one_attempt_at_once(monkeypatch):
+    monkeypatch.setattr(Backoff, "next_s", lambda self: 15.0)
+    provider = Provider(responding(500))
+    provider.add("r")
+    await asyncio.sleep(0.5)
+    handle = provider.handle("r")
+
+    assert handle.end_backoff(in_app=False)
+    await asyncio.sleep(0)  # the wait has expired, but its task has not resumed yet
+    assert handle.end_backoff(in_app=True)
+    await asyncio.sleep(0.1)
+
+    assert len(provider.attempts["r"]) == 2
+
+
+@in_virtual_time
+async def test_resource_that_must_wait_does_not_use_up_a_retry_at_the_end_of_an_outage():
+    provider = Provider(responding(500, wait_s=9))
+    provider.add("r")
+    await asyncio.sleep(1)
+
+    assert not provider.handle("r").end_backoff(in_app=False)
+
+
+@pytest.mark.parametrize("before", ["it has recovered", "it had to stay"])
+@in_virtual_time
+async def test_time_until_a_move_starts_over(before):
+    async def script(hold):
+        hold.stays = before == "it had to stay"
+        hold.retrying("lost")
+        if before == "it has recovered":
+            hold.ready()
+        await asyncio.sleep(15)
+        hold.stays = False
+        hold.retrying("lost again")
+        await asyncio.Event().wait()
+
+    provider = Provider(script)
+    provider.add("r")
+
+    await asyncio.sleep(34)
+    assert given_up(provider) == []
+    await asyncio.sleep(2)
+    assert len(given_up(provider)) == 1
+
+
+@in_virtual_time
+async def test_last_node_that_starts_another_round_does_not_also_cause_a_quarantine():
+    provider = await on_last_node(responding(403), responding(403))
+    await asyncio.sleep(45)
+    last = provider.claim("r").node
+    provider.script = lambda hold: (raising(Elsewhere) if hold.node == last else working)(hold)
+
+    provider.handle("r").end_backoff(in_app=False)
+    await asyncio.sleep(3)
+
+    assert provider.is_open("r")
+
+
+@in_virtual_time
+async def test_rejection_after_work_has_the_ordinary_backoff():
+    """The login was accepted, so there is no ban to fear."""
+    rejection = FailedAttempt("", 401, reached=True)
+    provider = Provider(raising(lambda: rejection.attach(Temporary("expired")), open_s=0.1, messages=10))
+    provider.add("r")
+    await asyncio.sleep(3)
+
+    assert len(provider.attempts["r"]) >= 5
+
+
+@pytest.mark.parametrize(("is_replaced", "attempts"), [(False, 1), (True, 2)])
+@in_virtual_time
+async def test_only_the_first_replacement_of_a_connection_skips_the_backoff(is_replaced, attempts, monkeypatch):
+    async def script(hold):
+        if is_replaced:
+            hold._attempts.replaced()
+        raise Reconnect("again")
+
+    monkeypatch.setattr(Backoff, "next_s", lambda self: 15.0)
+    provider = Provider(script)
+    provider.add("r")
+    await asyncio.sleep(2)
+
+    assert len(provider.attempts["r"]) == attempts
