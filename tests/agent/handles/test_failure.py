@@ -59,9 +59,11 @@ def test_requested_delay_is_honoured_and_not_counted(policy, attempt):
         (response(429, 900), 600, [900, 900]),
         (response(429, 0), 10, [10, 20, 40, 60, 60]),
         (response(503, 0), 10, [10, 10]),
+        (response(429, 2), 10, [10, 10]),
         (response(500), 2, [2, 2, 4, 8, 10]),
         (response(404), 86_400, [86_400, 86_400]),
         (FailedAttempt("no connection"), 600, [0, 0]),
+        (FailedAttempt("the connection was lost", reached=True), 600, [0, 0]),
         (FailedAttempt("the proxy has no connection", 502), 600, [0, 0]),
         (FailedAttempt.in_callback(Temporary(delay=3)), 600, [3, 3]),
     ],
@@ -154,3 +156,26 @@ def test_backoff_of_a_poll_doubles_its_interval_and_not_its_phase_shift():
     waits = [decide(response(429, 0), POLL, interval_s=10, due_in_s=11, failing_s=s).min_s for s in (0, 10, 30)]
 
     assert waits == [11, 20, 40]
+
+
+@pytest.mark.parametrize(("wait_s", "expected_s"), [(None, 7), (0, 0), (3, 3)])
+def test_reconnect_backs_off_unless_it_names_a_wait(wait_s, expected_s):
+    decision = decide(FailedAttempt("", raised=Reconnect, wait_s=wait_s))
+
+    assert decision.wait_s(lambda: 7) == expected_s
+
+
+@pytest.mark.parametrize("policy", [HANDLER, WEBHOOK], ids=["handler", "webhook"])
+def test_rate_limit_without_a_delay_backs_off_where_there_is_no_interval(policy):
+    assert decide(response(429, 0), policy).wait_s(lambda: 7) == 7
+
+
+@pytest.mark.parametrize(("error", "counts"), [(Elsewhere(), True), (Permanent(), False)])
+def test_request_for_another_node_counts_as_a_failure_but_a_permanent_error_does_not(error, counts):
+    assert decide(FailedAttempt.of(error)).counts == counts
+
+
+@pytest.mark.parametrize(("error", "in_app"), [(KeyError(), True), (ConnectionResetError(), False)])
+def test_unexpected_exception_is_in_the_app_unless_it_is_a_network_error(error, in_app):
+    """A node is slower to report itself as impaired after a failure in the application."""
+    assert FailedAttempt.of(error).in_app == in_app
