@@ -118,3 +118,19 @@ def test_login_does_not_end_sessions_that_the_server_rejected_too():
     fail(record, Scope.SESSION, Fault(Origin.APP, in_hook=True), 3)
 
     assert record.hook_scopes == []
+
+
+@pytest.mark.parametrize("scope", Scope)
+def test_resource_is_down_only_if_it_fails_to_start_or_to_connect(scope):
+    """Other nodes end their backoffs when a resource recovers that was down."""
+    record = fail(WorkRecord(), scope, THEIRS, 1, 2, 3)
+
+    assert record.verdict.fault.while_open == (scope not in (Scope.STARTUP, Scope.ATTEMPT))
+
+
+def test_bad_sessions_add_up_before_the_cluster_has_a_record_of_them():
+    record = fail(WorkRecord(), Scope.SESSION, THEIRS, 1, 2)
+
+    record.inherit(None, 2)
+
+    assert fail(record, Scope.SESSION, THEIRS, 3).is_failing
