@@ -6,6 +6,8 @@ import asyncio
 import math
 from types import SimpleNamespace
 
+import pytest
+
 from pydrm.agent.lease.early_close import EarlyClose
 from pydrm.agent.lease.lease import Lease
 from tests.agent.agent_cluster import LoopClock
@@ -62,3 +64,64 @@ async def test_handler_is_not_cancelled_early_in_the_last_moment_of_the_lease():
     await asyncio.sleep(1)
 
     assert cancelled == []
+
+
+@in_virtual_time
+async def test_handlers_that_keep_arriving_do_not_postpone_the_restart():
+    lease = Lease()
+    lease.close_at = 0.0
+    early = EarlyClose(lease, LoopClock())
+
+    async with asyncio.TaskGroup() as tasks:
+        first = tasks.create_task(early.until_renewed())
+        await asyncio.sleep(0.01)
+        lease.close_at = math.inf
+        for _ in range(10):
+            tasks.create_task(early.until_renewed())
+            await asyncio.sleep(0.01)
+
+        assert first.done()
+
+
+@in_virtual_time
+async def test_handler_starts_at_once_under_a_lease_that_is_on_time():
+    clock = LoopClock()
+    began_at = clock.now()
+
+    await EarlyClose(Lease(), clock).until_renewed()
+
+    assert clock.now() == began_at
+
+
+@pytest.mark.parametrize(
+    ("is_late", "has_exited", "is_recorded"), [(True, False, True), (True, True, False), (False, False, False)]
+)
+@in_virtual_time
+async def test_early_close_is_recorded_only_if_a_handler_is_closed(is_late, has_exited, is_recorded):
+    """A node on a slow link gives up its lease because of this record."""
+    lease, clock = Lease(), LoopClock()
+    lease.close_at, lease.deadline = clock.now() + (0.3 if is_late else 5), math.inf
+    early = EarlyClose(lease, clock)
+    early.add(7, lambda: None)
+    await asyncio.sleep(0.1)
+    if has_exited:
+        early.discard(7)
+
+    await asyncio.sleep(1)
+
+    assert (lease.closed_early_at > 0) == is_recorded
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+@in_virtual_time
+async def test_handler_counts_as_closed_early_for_as_long_as_it_waits(is_cancelled):
+    lease, clock = Lease(), LoopClock()
+    lease.close_at = 0.0
+    waiting = asyncio.create_task(EarlyClose(lease, clock).until_renewed())
+    await asyncio.sleep(0.1)
+    if is_cancelled:
+        waiting.cancel()
+
+    await asyncio.sleep(1)
+
+    assert (lease.closed_early_at > clock.now() - 0.5) != is_cancelled
