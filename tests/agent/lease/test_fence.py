@@ -319,3 +319,24 @@ def test_without_inodes_a_detached_descriptor_is_left_alone(
 
     assert guarded.fileno() == -1
     assert theirs.recv(100) == b"still open"
+
+
+def test_without_inodes_a_socket_is_fenced_once_it_is_connected(
+    pair: tuple[socket.socket, socket.socket], monkeypatch: pytest.MonkeyPatch
+):
+    ours, theirs = pair
+    monkeypatch.setattr("pydrm.agent.lease.fence._inode", lambda number: (0, 0))
+
+    with socket.socket() as unconnected:
+        assert not shut(closable(unconnected))
+    assert shut(closable(ours))
+
+    assert theirs.recv(100) == b""
+
+
+def test_socket_that_is_closed_already_can_be_registered():
+    """Another thread may close it at any time."""
+    sock = socket.socket()
+    sock.close()
+
+    assert not fence_with(7, sock).has_socket(7)

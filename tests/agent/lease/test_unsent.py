@@ -91,3 +91,48 @@ def test_without_ctypes_the_data_is_discarded_on_close(stuck: socket.socket, mon
     discard_unsent(stuck.fileno)
 
     assert resets_on_close(stuck)
+
+
+@pytest.fixture
+def own_pair() -> Iterator[tuple[OwnSocket, socket.socket]]:
+    """pydrm's end of a connection, and the third party's, which has a small buffer."""
+    with socket.create_server(("127.0.0.1", 0)) as listener, OwnSocket() as ours:
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        ours.connect(listener.getsockname())
+        with listener.accept()[0] as theirs:
+            theirs.settimeout(10)
+            yield ours, theirs
+
+
+def is_reset(sock: socket.socket) -> bool:
+    """Read to the end of the connection, and return whether that was a reset."""
+    try:
+        while sock.recv(65536):
+            pass
+    except ConnectionResetError:
+        return True
+    return False
+
+
+@pytest.mark.parametrize("has_queued_data", [False, True])
+def test_with_fast_takeover_a_close_resets_only_if_data_is_queued(own_pair, has_queued_data: bool):
+    """That data would outlive the process, and could arrive after the next holder has connected."""
+    ours, theirs = own_pair
+    ours.reset_at_exit()
+    if has_queued_data:
+        ours.send(bytes(500_000), socket.MSG_DONTWAIT)
+
+    ours.close()
+
+    assert is_reset(theirs) == has_queued_data
+
+
+def test_fencing_leaves_no_duplicate_that_keeps_the_connection_open(own_pair, monkeypatch: pytest.MonkeyPatch):
+    ours, theirs = own_pair
+    monkeypatch.setattr("pydrm.agent.lease.unsent._connect", None)
+    ours.send(bytes(500_000), socket.MSG_DONTWAIT)
+
+    assert shut(closable(ours))
+    ours.close()
+
+    assert is_reset(theirs)

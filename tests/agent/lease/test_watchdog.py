@@ -217,6 +217,34 @@ def test_handler_that_reopens_under_its_token_gets_its_full_time_at_the_next_exp
     assert (scenario.woken, scenario.exits) == (2, [])
 
 
+def test_handler_that_was_still_connecting_gets_its_full_time_at_the_next_expiry():
+    """None of its sockets could be shut down, and the watchdog must forget it all the same."""
+    scenario = Scenario()
+    with socket.socket() as connecting:
+        scenario.fence.opened(7, 3, guarded=False)
+        scenario.fence.register(7, 3, connecting)
+        scenario.until(ENDS + 0.05)
+        scenario.fence.closed(7)
+    scenario.lease.deadline = ENDS + 5
+    scenario.until(ENDS + 1)
+    scenario.fence.opened(7, 3, guarded=False)
+
+    scenario.until(ENDS + 5.05)
+
+    assert (scenario.woken, scenario.exits) == (2, [])
+
+
+def test_expiry_is_not_recorded_for_a_handle_of_an_old_incarnation():
+    """The current one has lost no connection, so a renewal that is in flight may still extend its lease."""
+    scenario = Scenario()
+    scenario.seconds = ENDS + 0.01
+    scenario.fence.opened(7, 2, guarded=True)
+
+    scenario.end.look()
+
+    assert (scenario.woken, scenario.lease.force_closed_at) == (1, float("-inf"))
+
+
 def test_expiry_is_recorded_once_however_long_a_handle_takes_to_exit():
     """Only a renewal after that time restores the lease, so a time that kept moving would prevent that."""
     scenario = Scenario()
