@@ -14,12 +14,12 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import select
 import signal
 import socket
 import struct
 import sys
 from importlib import import_module
-from types import FrameType
 
 MESSAGE_BYTES_MAX = 200_000
 NUMBER = struct.Struct("i")
@@ -39,38 +39,37 @@ def serve(control: socket.socket) -> list[str]:
     """Fork on request until the client is gone. Returns only in a child, with its code and arguments."""
     tellers: dict[int, socket.socket] = {}
 
-    def tell(number: int, frame: FrameType | None) -> None:
-        """Send the exit code of each finished child, if its client is still connected."""
-        for pid in list(tellers):
-            # A signal may come right before a fork. Then this runs in the new child, too, which has no children.
-            with contextlib.suppress(ChildProcessError, BrokenPipeError):
-                ended, status = os.waitpid(pid, os.WNOHANG)
-                if ended:
-                    with tellers.pop(pid) as teller:
-                        teller.sendall(NUMBER.pack(os.waitstatus_to_exitcode(status)))
+    # A signal that arrives right before a blocking call doesn't interrupt it, and Python runs the handler only after
+    # the call has returned. So the loop waits on a socket that each signal writes to, and the handler does nothing.
+    signals, wakeup = socket.socketpair()
+    wakeup.setblocking(False)
+    signal.set_wakeup_fd(wakeup.fileno())
+    signal.signal(signal.SIGCHLD, lambda number, frame: None)
 
-    signal.signal(signal.SIGCHLD, tell)
     while True:
+        readable, _, _ = select.select([control, signals], [], [])
+        if signals in readable:
+            signals.recv(1)
+            report_exits(tellers)
+            continue
         message, descriptors, _, _ = socket.recv_fds(control, MESSAGE_BYTES_MAX, 2)
         if not message:
             os._exit(0)
         output, told = descriptors
         teller = socket.socket(fileno=told)
-        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGCHLD])
         if not (pid := os.fork()):
             break
         os.close(output)
         tellers[pid] = teller
         with contextlib.suppress(BrokenPipeError):
             teller.sendall(NUMBER.pack(pid))
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])
 
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])
+    signal.set_wakeup_fd(-1)
     os.setsid()
     os.dup2(output, 1)
     os.dup2(output, 2)
-    for other in (control, teller, *tellers.values()):
+    for other in (control, signals, wakeup, teller, *tellers.values()):
         other.close()
     os.close(output)
     asked = json.loads(message)
@@ -78,6 +77,15 @@ def serve(control: socket.socket) -> list[str]:
     os.environ.update(asked["environment"])
     arguments: list[str] = asked["arguments"]
     return arguments
+
+
+def report_exits(tellers: dict[int, socket.socket]) -> None:
+    """Send the exit code of each finished child, if its client is still connected."""
+    for pid in list(tellers):
+        ended, status = os.waitpid(pid, os.WNOHANG)
+        if ended:
+            with tellers.pop(pid) as teller, contextlib.suppress(BrokenPipeError):
+                teller.sendall(NUMBER.pack(os.waitstatus_to_exitcode(status)))
 
 
 if __name__ == "__main__":
