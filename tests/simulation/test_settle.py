@@ -13,6 +13,7 @@ from pydrm.manager.lifecycle.handover import Handover
 from pydrm.testing.simulation import SimulatedCluster
 from pydrm.testing.simulation.held import held_by
 from tests.simulation.build import CLUSTERS, holding, loads
+from tests.simulation.replicas import formed, until
 from tests.simulation.rows import holder
 
 
@@ -63,6 +64,27 @@ def test_assessment_that_never_ends_is_reported(monkeypatch):
 
     assert cluster.verify() == [f"not settled 30.0 s after all faults were cleared: {second} is or may be impaired"]
     assert cluster.scheduler.now - began < 60.0
+
+
+def test_deleted_pod_that_keeps_its_vote_need_not_finish_its_assessment():
+    """Without a spare, the pod stays in the state as a dead voter. Rebalancing doesn't wait for it either."""
+    cluster = formed(3)
+    member = cluster.nodes["p3"].member_name
+    cluster.cut_outbound("p3")
+    until(cluster, lambda: member in cluster.nodes["p1"].state.impairments, within=60.0)
+    cluster.delete("p3")
+    until(cluster, lambda: loads(cluster) == [3, 3])
+    for resource, [connection] in cluster.third_party.held().items():
+        if connection.host is cluster.nodes["p2"].host:
+            cluster.remove(resource, via="p1")
+    began = cluster.scheduler.now
+
+    cluster.settle()
+
+    assert member in cluster.nodes["p1"].state.impairments
+    assert cluster.verify() == []
+    assert loads(cluster) == [2, 1]
+    assert cluster.scheduler.now - began < 30.0
 
 
 @pytest.mark.parametrize(("start", "end"), [(27.0, 33.0), (31.0, 45.0)], ids=["at the limit", "after it"])
