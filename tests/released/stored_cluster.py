@@ -45,7 +45,7 @@ RELEASES = {
     "8befec8": 9,
     "4b8cc47": 9,
     "132d175": 9,
-    "91bfabb": 9,
+    "fe0f33a": 9,
 }
 
 # In the archive, beside the directories: what the nodes showed just before they were killed.
