@@ -79,7 +79,7 @@ def warn_without_quorum(client: Client) -> None:
     """Print a warning to stderr if the node's state may be out of date."""
     with contextlib.suppress(DrmError):
         seen = client.status()
-        if seen.get("problem") and not seen.get("protocol", {"in_force": 1})["in_force"]:
+        if seen["problem"] and not seen["protocol"]["in_force"]:
             print(f"node {seen['node']} has no state yet: {one_line(seen['problem'])}", file=sys.stderr, flush=True)
         elif not (seen["has_majority"] and seen["lease"]["valid"]):
             missing = "lease" if seen["has_majority"] else "quorum"

@@ -1,0 +1,11 @@
+"""What the admin API tells the manager about the request that it is handling. Threads inherit both variables."""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+
+# The client can try another node, so the manager neither waits for its own nor forwards the call to a successor.
+IS_ADMIN_REQUEST = ContextVar("pydrm_is_admin_request", default=False)
+
+# Queries return this node's copy of the state, however old it is.
+ACCEPTS_STALE = ContextVar("pydrm_accepts_stale", default=False)
