@@ -25,6 +25,7 @@ from typing import Protocol
 from pydrm.core.state.records.settings import Voter
 from pydrm.engine.discovery.probe_results import ProbeResults
 from pydrm.engine.discovery.votes import Peer, best_spare
+from pydrm.engine.disk.data_directory import REPLACED_KEPT
 from pydrm.engine.links.frames import ClusterSpec, ReplicaStatus
 from pydrm.engine.links.prober import SILENT
 from pydrm.errors import ClusterRefused, Unavailable
@@ -34,7 +35,6 @@ from pydrm.system.clock import Clock
 PROMISE_S = 15.0
 COMMIT_S = 8.0
 _COLLECT_S = 5.0
-_REPLACED_KEPT = 16
 
 
 class Coordinator(Protocol):
@@ -142,7 +142,7 @@ def plan_recovery(probed: ProbeResults) -> tuple[ClusterSpec, str, list[str]]:
 
 def _replaced(cluster_id: str, members: Collection[ReplicaStatus]) -> tuple[str, ...]:
     """Return the id of a cluster and those of its predecessors, whose replicas may still turn up."""
-    return (cluster_id, *max((one.replaces for one in members), key=len, default=()))[:_REPLACED_KEPT]
+    return (cluster_id, *max((one.replaces for one in members), key=len, default=()))[:REPLACED_KEPT]
 
 
 def _newest_voters(members: Collection[ReplicaStatus]) -> Sequence[Voter]:

@@ -28,10 +28,11 @@ WIRE_FORMAT_OLDEST = 1
 
 
 class Formation(msgspec.Struct, frozen=True):
-    """The id and the members of a formed cluster."""
+    """The id and the members of a formed cluster, and the ids of the clusters that it has replaced."""
 
     cluster_id: str
     members: dict[str, str]
+    replaces: tuple[str, ...] = ()
 
 
 def rejection_reason(mine: Hello, theirs: Hello, newest_boot: tuple[int, str] | None) -> Problem | None:
@@ -133,7 +134,9 @@ def formation(mine: Hello, hellos: Mapping[str, Hello]) -> Formation | None:
         members = dict(newest.members)
         if members.get(mine.node, mine.replica_id) != mine.replica_id:
             return None  # a voter that has lost its data, and so forgotten its votes
-        return Formation(newest.cluster_id, members)
+        # A later recovery may start from this node, and must still stop the voters of every former cluster.
+        replaces = max((hello.replaces for hello in formed if hello.cluster_id == newest.cluster_id), key=len)
+        return Formation(newest.cluster_id, members, replaces)
     if mine.role == "worker":
         return None
     others = [name for name in mine.voters if name != mine.node]

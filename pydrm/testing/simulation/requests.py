@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from pydrm.core.state.records.resource import Resource
-from pydrm.errors import DrmError, InvalidResource
+from pydrm.errors import ClusterRefused, DrmError, InvalidResource
 from pydrm.manager.manager import ResourceManager
 from pydrm.testing.simulation.stage import Stage
 
@@ -16,19 +16,23 @@ __all__ = ["Requests"]
 class Requests(Stage):
     """App and operator requests. They start immediately and complete as time advances."""
 
-    def add(self, resource: Resource, *, via: str) -> None:
+    def add(self, resource: Resource, *, via: str, may_be_rejected: bool = False) -> None:
         """
         Add *resource* through node *via*. It appears in `acknowledged` if the request succeeds.
 
-        A failed request, such as for an invalid resource, raises nothing; `trace` has its error. No request is made
-        while *via* is down, or while the id is in `uncertain`.
+        A failed request raises nothing; `trace` has its error. No request is made while *via* is down, or while the id
+        is in `uncertain`.
+
+        Args:
+            may_be_rejected: Whether the scenario expects a rejection, as of an invalid resource. Otherwise `verify`
+                reports it, because the scenario would pass without having run the resource.
         """
-        self._request(via, resource.id, resource, lambda manager: manager.add(resource, timeout=5))
+        self._request(via, resource.id, resource, lambda manager: manager.add(resource, timeout=5), may_be_rejected)
 
     def remove(self, id: str, *, via: str) -> None:
         """Remove the resource *id* through node *via*."""
         self.third_party.may_begin_anew(id)
-        self._request(via, id, None, lambda manager: manager.remove(id, timeout=5))
+        self._request(via, id, None, lambda manager: manager.remove(id, timeout=5), may_be_rejected=True)
 
     def pause_resource(self, id: str, *, via: str) -> None:
         """Pause the resource *id* through node *via*. `settle` resumes all paused resources."""
@@ -89,12 +93,20 @@ class Requests(Stage):
 
         node.host.app.call_soon(lambda: node.host.app.create_task(ask()))
 
-    def _request(self, via: str, id: str, wanted: Resource | None, request: Callable[[ResourceManager], Any]) -> None:
+    def _request(
+        self,
+        via: str,
+        id: str,
+        wanted: Resource | None,
+        request: Callable[[ResourceManager], Any],
+        may_be_rejected: bool,
+    ) -> None:
         node = self.nodes[via]
         manager = node.manager
         if manager is None or not node.host.alive or id in self.uncertain:
             return
-        self._record(f"{via}: {'add' if wanted else 'remove'} {id}")
+        what = f"{via}: {'add' if wanted else 'remove'} {id}"
+        self._record(what)
         # The outcome is unknown until there is a response.
         self.uncertain.add(id)
         node.asked += 1
@@ -102,10 +114,15 @@ class Requests(Stage):
         async def ask() -> None:
             try:
                 await request(manager)
-            except DrmError as error:
-                self._record(f"{via}: {'add' if wanted else 'remove'} {id}: outcome unknown: {error}")
+            except (InvalidResource, ClusterRefused) as error:
+                self._record(f"{what}: rejected: {error}")
                 if wanted is not None and isinstance(error, InvalidResource):
                     self._rejections[wanted.kind] = str(error)
+                    self.uncertain.discard(id)
+                if not may_be_rejected:
+                    self._judge.object(f"{what} was rejected: {error}; if that is expected, pass may_be_rejected=True")
+            except DrmError as error:
+                self._record(f"{what}: outcome unknown: {error}")
             else:
                 self._judge.answered(node, id, wanted)
             node.asked -= 1

@@ -108,7 +108,8 @@ class VoterFaults:
         if self._voters() != sorted((leader, away, new)) or not self._is_idle():
             return
         for version in range(25 if self._has_snapshots else 0):
-            cluster.add(Resource("padded", kind="held", version=version, padding="x" * 2000), via=leader)
+            padded = Resource("padded", kind="held", version=version, padding="x" * 2000)
+            cluster.add(padded, via=leader, may_be_rejected=True)
             cluster.run(0.05)
         cluster.wipe(new)
         cluster.partition([away, new], [name for name in cluster.nodes if name != away])
