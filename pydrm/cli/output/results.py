@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 
 from pydrm.cli.exits import Exit, Failed
 from pydrm.errors import DrmError
-from pydrm.text.not_found import not_found
+from pydrm.text.not_found import not_changed
 from pydrm.text.plural import counted
 
 
@@ -46,6 +46,6 @@ def print_done(
         # A failure of this query must not hide the command's result.
         with contextlib.suppress(DrmError):
             exists = get(missing[0]) is not None
-        those = not_found(missing, first_exists=exists)
+        those = not_changed(missing, first_exists=exists)
         raise Failed(f"{those}; {counted(len(done), 'was', 'were')} {verb}", exit=Exit.CONFLICT)
     print_count(arguments, verb, len(done))

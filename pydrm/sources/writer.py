@@ -1,0 +1,138 @@
+"""
+`SourceWriter`: proposes a source's additions and removals, in commands of bounded size.
+
+They carry the source's fencing token, so the cluster rejects them from a former holder that resumes after a freeze or
+partition.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from math import ceil
+from typing import Protocol
+
+from pydrm.agent.cluster import Cluster
+from pydrm.agent.handles.hold import Hold
+from pydrm.core.commands.handles import HandleRef
+from pydrm.core.commands.request import Command
+from pydrm.core.commands.resources import AddResources, PauseResources, RemoveResources, ResumeResources
+from pydrm.core.decide.configured import kept_definition
+from pydrm.core.decide.protocol import protocol_active
+from pydrm.core.protocol_history import Since
+from pydrm.core.state.records.definitions import Definition
+from pydrm.core.state.records.resource import Resource
+from pydrm.core.state.responses import Done, Reason
+from pydrm.errors import Fenced, Unavailable
+from pydrm.handlers.kept_positions import warn_about_kept_positions
+from pydrm.sources.unlisted import UNLISTED, can_be_unlisted, is_unlisted, returns_unchanged
+from pydrm.system.clock import Clock
+
+REMOVE_IDS_MAX = 500
+PROPOSE_TIMEOUT_S = 10.0
+
+# A delay between the commands of a long list, so that other writers can reach the Raft log.
+PART_PAUSE_S = 0.02
+
+
+class DefinitionMaker(Protocol):
+    """Builds resource definitions, as `ResourceManager.add` does."""
+
+    def definition(self, resource: Resource) -> Definition:
+        """Validate *resource* against its kind on this node and return its definition. Raises InvalidResource."""
+
+    def parts(self, definitions: Iterable[Definition]) -> Iterator[tuple[Definition, ...]]:
+        """Split *definitions* into as few batches as possible, each fitting into one command."""
+
+
+class SourceWriter:
+    """
+    Changes the resources of the source that *hold* holds.
+
+    `put`, `remove` and `unlist` return the ids that belong to the app or to another source by now. Their *keep_s* is
+    how long the checkpoint of a removed resource is kept.
+
+    Raises:
+        Fenced: This node no longer holds the source.
+        Unavailable: No quorum, or the cluster rejected a command. Earlier commands have taken effect.
+    """
+
+    def __init__(self, hold: Hold, ingest: DefinitionMaker, cluster: Cluster, clock: Clock) -> None:
+        self._hold = hold
+        self._ingest = ingest
+        self._cluster = cluster
+        self._clock = clock
+        self._handle = HandleRef(hold.resource.id, 0, hold.token)
+
+    def held(self, id: str) -> Definition | None:
+        """Return the definition of the resource *id* if this source owns it."""
+        kept = kept_definition(self._cluster.state, id)
+        return kept if kept is not None and kept.source == self._hold.resource.id else None
+
+    async def put(self, definitions: Sequence[Definition], keep_s: float) -> Sequence[str]:
+        """Add and update *definitions*. An unlisted webhook keeps its events only if it returns unchanged."""
+        foreign: list[str] = []
+        for number, part in enumerate(self._ingest.parts(definitions)):
+            await self._pace(number)
+            state = self._cluster.state
+            warn_about_kept_positions(part, state)
+            returning = [one for one in part if is_unlisted(state, one.id) and self.held(one.id)]
+            unchanged = dict.fromkeys(one.id for one in returning if returns_unchanged(state, one))
+            await self.remove([one.id for one in returning if one.id not in unchanged], keep_s)
+            foreign += (await self.propose(AddResources(part, source=self._handle))).foreign
+            if resumed := tuple(id for id in unchanged if self.held(id)):
+                await self.propose(ResumeResources(resumed))
+        return foreign
+
+    async def remove(self, ids: Sequence[str], keep_s: float) -> Sequence[str]:
+        foreign: list[str] = []
+        keep_s = ceil(keep_s) if self._keeps_checkpoints else 0
+        for number, part in enumerate(_parts(ids)):
+            await self._pace(number)
+            foreign += (await self.propose(RemoveResources(part, self._handle, keep_s))).foreign
+        return foreign
+
+    async def unlist(self, ids: Sequence[str], keep_s: float) -> Sequence[str]:
+        """Like `remove`, but only pause the webhooks, unless nothing is to be kept."""
+        if not keep_s or not self._keeps_checkpoints:
+            return await self.remove(ids, keep_s)
+        foreign: list[str] = []
+        for number, part in enumerate(_parts(ids)):
+            await self._pace(number)
+            # The cluster doesn't check who owns what a command pauses, so do that as late as possible.
+            webhooks = dict.fromkeys(id for id in part if self.held(id) and can_be_unlisted(self._cluster.state, id))
+            if webhooks:
+                await self.propose(PauseResources(tuple(webhooks), UNLISTED))
+            foreign += await self.remove([id for id in part if id not in webhooks], keep_s)
+        return foreign
+
+    async def catch_up(self) -> None:
+        """Wait until this node has applied every change that was committed before the call."""
+        await self.propose(RemoveResources((), self._handle))
+
+    async def propose(self, command: Command) -> Done:
+        self.check_held()
+        response = await self._cluster.propose(command, timeout=PROPOSE_TIMEOUT_S)
+        if isinstance(response, Done):
+            return response
+        if response.reason in (Reason.STALE, Reason.EXPIRED, Reason.SUPERSEDED):
+            raise self._fenced()
+        raise Unavailable(f"the cluster rejected the change: {response.detail or response.reason.value}")
+
+    def check_held(self) -> None:
+        if not self._hold.valid:
+            raise self._fenced()
+
+    @property
+    def _keeps_checkpoints(self) -> bool:
+        return protocol_active(self._cluster.state.settings, Since.KEPT_CHECKPOINTS)
+
+    async def _pace(self, number: int) -> None:
+        if number:
+            await self._clock.sleep(PART_PAUSE_S)
+
+    def _fenced(self) -> Fenced:
+        return Fenced(f"source {self._hold.resource.id!r} is no longer held under token {self._hold.token}")
+
+
+def _parts(ids: Sequence[str]) -> Iterator[tuple[str, ...]]:
+    return (tuple(ids[start : start + REMOVE_IDS_MAX]) for start in range(0, len(ids), REMOVE_IDS_MAX))
