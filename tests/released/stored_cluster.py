@@ -48,6 +48,9 @@ RELEASES = {
     "fe0f33a": 9,
 }
 
+# Those that can run beside this version, in a rolling upgrade or a rollback. The others' stored data opens too.
+ROLLING = [commit for commit, protocol in RELEASES.items() if protocol >= 9]
+
 # In the archive, beside the directories: what the nodes showed just before they were killed.
 SHOWN = "shown.json"
 

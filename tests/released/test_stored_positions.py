@@ -1,5 +1,5 @@
 """
-A poll's position opens in both directions, because it moves between releases during an upgrade or a rollback.
+This version reads the poll positions of every release. Those that can run beside it also read its positions.
 
 The stored clusters have no such position, since their poll never connects. So each release's own code runs here.
 """
@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from pydrm.handlers.http_poll.position import PollPosition, following, url_of
 from tests.released.history import unpack_release
-from tests.released.stored_cluster import RELEASES
+from tests.released.stored_cluster import RELEASES, ROLLING
 
 OLD, NEW = "https://old.example/ann/orders?key=1", "https://new.example/bob/orders?key=2"
 LINKS = {
@@ -50,7 +50,7 @@ print(json.dumps([position.__file__, results]))
 
 @pytest.mark.slow
 @pytest.mark.parametrize("release", RELEASES)
-def test_release_and_this_version_read_each_others_positions(release, tmp_path):
+def test_positions_outlast_an_upgrade_and_a_rollback(release, tmp_path):
     package = unpack_release(release, tmp_path)
     keeps_filled = release in KEEP_FILLED
     plain = PollPosition("d", 1e9, 60.0, etag='"1"', seen="s" * 32, interval_s=60.0, filled="f" * 8)
@@ -62,8 +62,9 @@ def test_release_and_this_version_read_each_others_positions(release, tmp_path):
     file, results = json.loads(output)
     assert file.startswith(str(package))
     for position, url, (requested, saved, theirs) in zip(ours, LINKS.values(), results, strict=True):
-        assert requested == url
-        assert PollPosition.read(saved, "d") == (position if keeps_filled else replace(position, filled=""))
+        if release in ROLLING:
+            assert requested == url
+            assert PollPosition.read(saved, "d") == (position if keeps_filled else replace(position, filled=""))
         read = PollPosition.read(theirs, "d")
         assert read.adapted(OLD, position.filled) == position
         assert url_of(read.adapted(NEW, "other").target, NEW).startswith("https://new.example/")

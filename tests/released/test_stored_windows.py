@@ -1,5 +1,5 @@
 """
-A webhook's checkpoint opens in both directions, because it moves between releases during an upgrade or a rollback.
+This version reads the webhook checkpoints of every release. Those that can run beside it also read its checkpoints.
 
 Releases up to 0.9.2 don't know its key "window". Each release runs a node here, and delivers to a real receiver.
 """
@@ -17,7 +17,7 @@ import pytest
 from tests.handlers.webhook.customer import Receiver, hook
 from tests.real_kinds.cluster import run
 from tests.released.history import unpack_release
-from tests.released.stored_cluster import RELEASES
+from tests.released.stored_cluster import RELEASES, ROLLING
 
 pytestmark = pytest.mark.slow
 
@@ -76,7 +76,7 @@ def ours():
 
 
 @pytest.mark.parametrize("release", TESTED)
-def test_release_and_this_version_read_each_others_checkpoints(release, ours, tmp_path):
+def test_checkpoints_outlast_an_upgrade_and_a_rollback(release, ours, tmp_path):
     package = unpack_release(release, tmp_path)
     given = json.dumps([hook("http://127.0.0.1/").to_dict(), ours])
 
@@ -85,7 +85,8 @@ def test_release_and_this_version_read_each_others_checkpoints(release, ours, tm
     file, theirs, requests = json.loads(output)
     assert file.startswith(str(package))
     assert requests == 1
-    assert theirs["failing_s"] >= ours["failing_s"]
+    if release in ROLLING:
+        assert theirs["failing_s"] >= ours["failing_s"]
     # A failing receiver gets one request, and then a whole window.
     counts, _ = run(deliver, theirs, 200, 20)
     assert counts[:2] == [1, 1 + (16 if release in WITHOUT_WINDOW else 3)]

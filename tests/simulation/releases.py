@@ -12,14 +12,13 @@ import inspect
 import re
 import sys
 from importlib.util import module_from_spec, spec_from_file_location
-from operator import attrgetter
 from pathlib import Path
 from types import ModuleType
 from typing import Any
 
 from pydrm import Resource, errors
-from pydrm.testing.simulation.cluster import SimulatedCluster, SimulatedNode, Version
-from pydrm.testing.simulation.disk import _File
+from pydrm.config.values import IN_MEMORY
+from pydrm.testing.simulation.cluster import SimulatedCluster, Version
 from pydrm.testing.simulation.host import SimHost
 from pydrm.testing.simulation.replicas import SimulatedReplicas
 from tests.released.history import unpack_release
@@ -29,17 +28,6 @@ CURRENT = Version()
 
 # Import statements, and the module names that are passed to `import_module`.
 _PACKAGE = re.compile(r'(?<=from )pydrm(?=[ .])|(?<=import )pydrm\b|(?<=")pydrm(?=\.[a-z_.{}]+")')
-
-# The simulator's checks read these attributes, which had other names before 0.4.0: class, new name, old name.
-_RENAMED = (
-    ("State", "event_store", "ledger"),
-    ("State", "rebalance_state", "evenness"),
-    ("State", "capabilities", "traits"),
-    ("Record", "suspension", "parked"),
-)
-
-# The releases truncate a simulated file under this name.
-_File.cut = _File.truncate
 
 
 class Release:
@@ -56,8 +44,7 @@ class Release:
     def set_up(self, cluster: SimulatedCluster, manager: Any, host: SimHost) -> None:
         """Let the release's own simulator register its simulated handlers, since it knows their interfaces."""
         stage = self.module("testing.simulation.stage")
-        if self.protocol >= 3:
-            manager._built_in.webhook.use(lambda: stage.SimPoster(cluster.receiver, host, cluster.third_party))
+        manager._built_in.webhook.use(lambda: stage.SimPoster(cluster.receiver, host, cluster.third_party))
         stage.Stage._set_up_held(cluster, manager, host)
 
     def _import(self, package: Path) -> None:
@@ -67,9 +54,6 @@ class Release:
         spec = spec_from_file_location(self._name, package / "__init__.py")
         sys.modules[self._name] = module_from_spec(spec)
         spec.loader.exec_module(sys.modules[self._name])
-        state = sys.modules[self.module("core.machine").State.__module__]
-        for owner, new, old in _RENAMED if self.protocol < 5 else ():
-            setattr(getattr(state, owner), new, property(attrgetter(old)))
 
     def _manager_class(self) -> type:
         package = sys.modules[self._name]
@@ -77,6 +61,9 @@ class Release:
 
         class Manager(package.ResourceManager):
             def __init__(self, **settings: Any) -> None:
+                # A release before 0.11.0 would take this for a directory.
+                if settings.get("data_dir") == IN_MEMORY:
+                    del settings["data_dir"]
                 super().__init__(**{name: value for name, value in settings.items() if name in known})
 
             async def add(self, *resources: Resource, **options: Any) -> Any:
@@ -94,12 +81,6 @@ class Mixed:
 
     def protocols(self) -> set[int]:
         return {state.settings.protocol for state in self._states() if state.settings is not None}
-
-    def _make_node(self, name: str) -> SimulatedNode:
-        node = super()._make_node(name)
-        if self.release.protocol < 3:
-            node.host._engine_stepped = lambda: None  # the election checks read internals that these releases lack
-        return node
 
     def _set_up(self, manager: Any, host: SimHost) -> None:
         if isinstance(manager, self.release.version.manager_class):

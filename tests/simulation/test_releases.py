@@ -1,5 +1,5 @@
 """
-Upgrades and rollbacks under random faults, with the real code of each release beside this version.
+Upgrades and rollbacks under random faults, with the real code of each release since 0.9.0 beside this version.
 
 `verify` compares the digests of all nodes at each index, so a decision that changed under an old protocol fails here.
 PYDRM_SEEDS selects other seeds, such as "100-200".
@@ -9,15 +9,13 @@ from __future__ import annotations
 
 import pytest
 
-from pydrm import HttpPoll
 from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.testing.simulation.faults import RandomFaults
 from pydrm.testing.simulation.profiles import PROFILES
-from tests.released.stored_cluster import RELEASES
+from tests.released.stored_cluster import ROLLING
 from tests.seeds import seeds
 from tests.simulation.releases import CURRENT, MixedCluster, MixedReplicas, Release
 
-# The faults of 0.1.0 that later releases fixed, such as those of voter changes, are left out.
 FAULTS = {"kill": 0.1, "stop": 0.15, "power_cut": 0.03, "isolate": 0.05, "reset": 0.1, "pause": 0.05, "refuse": 0.03}
 WORKLOADS = [
     {"update": 2.0, "park": 0.3},
@@ -26,7 +24,7 @@ WORKLOADS = [
 ]
 
 
-@pytest.fixture(scope="module", params=RELEASES)
+@pytest.fixture(scope="module", params=ROLLING)
 def release(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Release:
     return Release(request.param, tmp_path_factory.mktemp("release"))
 
@@ -59,7 +57,7 @@ def test_random_upgrades_and_rollbacks(release: Release, seed: int):
 
 
 @pytest.mark.parametrize("seed", seeds(2))
-@pytest.mark.parametrize("release", ["c916763", "54e18fb", "68403f2"], indirect=True)
+@pytest.mark.parametrize("release", [ROLLING[0], ROLLING[-1]], indirect=True)
 def test_rollout_of_identical_replicas(release: Release, seed: int):
     """A rollout is rolled back halfway, and then completed. In half the runs, the new pods have directories."""
     with MixedReplicas(release, seed) as cluster:
@@ -74,52 +72,9 @@ def test_rollout_of_identical_replicas(release: Release, seed: int):
         cluster.settle()
         assert (cluster.verify(), cluster.protocols()) == ([], {release.protocol})
 
-        # Under the old protocol, the new version must already heal itself.
+        # The upgraded replicas must heal themselves.
         cluster.is_calm = False
         RandomFaults(cluster, {**PROFILES["directories" if seed % 2 else "replicas"], "rollout": 0.0}).run(10.0)
         cluster.settle()
 
         assert cluster.verify() == []
-
-
-@pytest.mark.parametrize("old", ["stopping", "others"])
-@pytest.mark.parametrize("release", ["54e18fb"], indirect=True)
-def test_voter_is_removed_unless_both_sides_can_keep_its_vote(release: Release, old: str):
-    with MixedReplicas(release, 1, replicas=None, directories=True) as cluster:
-        cluster.third_party.quiet = cluster.is_calm = True
-        for role in ("stopping", "others", "others"):
-            cluster.version = release.version if role == old else CURRENT
-            cluster.start_pod()
-        cluster.settle()
-
-        cluster.stop("p1")
-        cluster.run(2.0)
-
-        assert (list(cluster.nodes), cluster.voting(), cluster.verify()) == (["p2", "p3"], ["p2", "p3"], [])
-
-
-@pytest.mark.parametrize("release", ["68403f2"], indirect=True)
-def test_address_guard_and_named_receiver_are_rejected_beside_an_older_node(release: Release):
-    # No node has the label, so the poll never runs.
-    guarded = HttpPoll("p", url="http://127.0.0.1/", interval=60, address_guard=True, requires={"zone": "none"})
-    with MixedCluster(release, 1) as cluster:
-
-        def request_both() -> tuple[bool, dict[tuple[str, str], int]]:
-            cluster._send("a", "add", lambda manager: manager.add(guarded))
-            cluster._send("a", "publish", lambda manager: manager.publish("orders.test", 1, event_id="e", to="w1"))
-            cluster.run(3.0)
-            return any("p" in state.records for state in cluster._states()), cluster.receiver.arrived
-
-        cluster.run(3.0)
-        for name in "ab":
-            cluster.replace(name, CURRENT)
-        for id in ("w1", "w2"):
-            cluster.add(cluster.webhook(id, once=False), via="c")
-        cluster.settle(60)
-        assert request_both() == (False, {})
-
-        cluster.replace("c", CURRENT)
-        cluster.settle(60)
-        cluster._send("a", "finish the upgrade", lambda manager: manager.finish_upgrade())
-        cluster.run(2.0)
-        assert request_both() == (True, {("w1", "e"): 1})

@@ -151,6 +151,7 @@ def test_command_line(arguments, code, printed, capsys):
     ("arguments", "error"),
     [
         ([], "require --app"),
+        (["--profile", "messages"], "require --app"),
         ([*APP, "--fields", "url=x"], "must be a JSON object"),
         ([*APP, "--fields", "[]"], "must be a JSON object"),
     ],
@@ -160,7 +161,3 @@ def test_invalid_command_line(arguments, error, capsys):
         simulate.main(["--kind", "feed", *arguments])
 
     assert error in capsys.readouterr().err
-
-
-def test_command_accepts_a_profiles_own_kind_without_an_app():
-    assert simulate.main(["--kind", "feed", "--profile", "messages", "--seeds", "1", "--seconds", "1"]) == 0

@@ -61,7 +61,6 @@ def print_nodes(status: Mapping[str, Any]) -> None:
     columns = ["node", "state", "role", "incarnation", "held"]
     if any("fast_takeover" in row for row in seen):
         columns.append("fast_takeover")
-    # Older nodes do not send details.
     if any(row.get("detail") for row in seen):
         columns.append("detail")
     print_table(columns, [[row.get(column, "") for column in columns] for row in seen])

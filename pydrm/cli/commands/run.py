@@ -20,7 +20,7 @@ def configure_run(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--admin", metavar="HOST:PORT", help="the address of the admin API")
     parser.add_argument("--data-dir", metavar="DIR", help="the directory for the node's Raft log and identity")
     parser.add_argument("--log-level", choices=LOG_LEVELS, default="info")
-    parser.add_argument("--log-json", "--json", action="store_true", help="log one JSON object per line")
+    parser.add_argument("--log-json", action="store_true", help="log one JSON object per line")
 
 
 def run_run(arguments: argparse.Namespace) -> Exit:

@@ -26,7 +26,7 @@ from typing import cast
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.system.clock import Clock, Random
-from pydrm.testing.simulation.third_party import Connection, Host, SimThirdParty, set_probe
+from pydrm.testing.simulation.third_party import Connection, Host, SimThirdParty
 
 __all__ = ["INSTANT_S", "held_by"]
 
@@ -49,9 +49,9 @@ def held_by(host: Host, third_party: SimThirdParty, random: Random, clock: Clock
         try:
             # A hold needs only `shutdown` and `fileno` of a socket, and the connection has both.
             hold.guard(cast(socket.socket, connection))
-            set_probe(hold, partial(third_party.probe, host))
+            hold._attempts.connecting(partial(third_party.probe, host))
             await connection.connect()
-            set_probe(hold, None)
+            hold._attempts.connected()
             await asyncio.sleep(random.random() * (1.0 if mood() == "slow" else 0.01))
             if mood() == "raises" and random.random() < 0.3:
                 raise RuntimeError("simulated handler failure")

@@ -103,7 +103,7 @@ class Judge:
     def _lost(self, state: State) -> str:
         """Return a node whose log ends before the entry that it confirmed according to *state*, or "" if none does."""
         voters = state.settings.voters if state.settings else ()
-        confirmed = {voter.replica_id: getattr(voter, "confirmed", 0) for voter in voters}  # 0.1.0 lacks it
+        confirmed = {voter.replica_id: voter.confirmed for voter in voters}
         for node in self._nodes:
             if not node.is_old_copy and confirmed.get(node.replica_id, 0) > (node.log_end or math.inf):
                 return node.name
@@ -159,8 +159,8 @@ class Judge:
         for state in states:
             if state is None:
                 return "some nodes are not running"
-            # The holder of a suspect is rebalanced once the suspect is cleared. Other versions have no suspects.
-            for suspect in getattr(getattr(state, "rebalance_state", None), "suspects", ()):
+            # The holder of a suspect is rebalanced once the suspect is cleared.
+            for suspect in state.rebalance_state.suspects:
                 if suspect.times > 1:
                     return f"{suspect.resource} is suspected of crashing its holders"
             for id, wanted in self.acknowledged.items():
@@ -205,8 +205,8 @@ def _can_rebalance(state: State, loads: Mapping[str, int], *, are_alike: bool) -
     if an operator moved it there, or to prevent oscillation. If nodes differ in capabilities or capacity,
     `invariants.check` verifies the balance.
     """
-    capabilities = getattr(state, "capabilities", None)  # nodes of other versions have none
-    if capabilities and not are_alike and (capabilities.capacities_differ or not capabilities.are_alike):
+    capabilities = state.capabilities
+    if not are_alike and (capabilities.capacities_differ or not capabilities.are_alike):
         return any(a.failed and not _is_pinned(state, a) for a in state.assignments.values())
     given_up = [a for a in state.assignments.values() if a.failed]
     measures = [loads]

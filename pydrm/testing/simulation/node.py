@@ -75,8 +75,8 @@ class SimulatedNode:
     @property
     def is_stopping(self) -> bool:
         """Whether its process is running, but has begun to stop."""
-        stopping = getattr(self._node, "_stopping", None)  # another version may have none
-        return stopping is not None and stopping.is_set()
+        node = self._node
+        return node is not None and node._stopping.is_set()
 
     @property
     def applied(self) -> int:

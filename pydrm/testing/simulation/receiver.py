@@ -24,7 +24,7 @@ from pydrm.engine import resource_of
 from pydrm.handlers.http.response import RequestFailed
 from pydrm.handlers.webhook.poster import Post, Reply
 from pydrm.testing.simulation.order import Order
-from pydrm.testing.simulation.third_party import CallLater, Host, SimThirdParty, set_probe
+from pydrm.testing.simulation.third_party import CallLater, Host, SimThirdParty
 from pydrm.text.wording import reworded
 
 __all__ = ["SimPoster", "SimReceiver"]
@@ -151,8 +151,7 @@ class SimReceiver:
         """Return a violation unless the *lost* events were counted and logged."""
         if not self.may_drop:
             return f"{webhook} has lost {len(lost)} events, although nothing may be dropped: {', '.join(lost)}"
-        # A node may run a version that counts nothing.
-        dropped = state.event_store.dropped(webhook) if hasattr(state.event_store, "dropped") else 0
+        dropped = state.event_store.dropped(webhook)
         if len(lost) > dropped:
             return f"{webhook} has lost {len(lost)} events, but only {dropped} count as dropped: {', '.join(lost)}"
         # A warning names only the first few webhooks.
@@ -190,7 +189,7 @@ class SimPoster:
             try:
                 await self.outside.leave(self.host, post.timeout_s)
             except ConnectionError as error:
-                set_probe(hold, partial(self.outside.leave, self.host))
+                hold._attempts.connecting(partial(self.outside.leave, self.host))
                 raise RequestFailed(str(error), sent=False) from None
         if receiver.refuses:
             raise RequestFailed("the receiver refused the connection", sent=False)

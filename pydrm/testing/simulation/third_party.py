@@ -12,7 +12,7 @@ once, and either may remain, so their tokens, positions and instants have no ord
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Any, Protocol
 
 import attrs
@@ -340,11 +340,3 @@ class SimThirdParty:
     def _violate(self, what: str) -> None:
         self.violations.append(f"{self._now():.4f} {what}")
         self._trace(f"VIOLATION {what}")
-
-
-def set_probe(hold: Any, probe: Callable[[], Awaitable[None]] | None) -> None:
-    """Report a connection attempt, or with None its success, to the hold of any version of pydrm."""
-    if hasattr(hold, "_attempts"):
-        hold._attempts.connected() if probe is None else hold._attempts.connecting(probe)
-    elif hasattr(kept := getattr(hold, "_state", hold), "probe"):
-        kept.probe = probe

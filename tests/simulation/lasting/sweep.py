@@ -19,9 +19,10 @@ from statistics import mean
 
 import attrs
 
+from tests.released.stored_cluster import ROLLING
 from tests.simulation.lasting.cases import PROFILES, Case, case_of
 from tests.simulation.lasting.run import Result, run, unexplained
-from tests.simulation.releases import RELEASES, Release
+from tests.simulation.releases import Release
 
 _OPEN_MIN = {"slow": 96, "broken": 96, "operated": 94}  # percent, beside a faulty minority
 _NOISE = 2  # percentage points
@@ -33,7 +34,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--profile", choices=PROFILES, default="slow")
     parser.add_argument("--seeds", default="2000-2199", help="a seed or a range")
-    parser.add_argument("--against", choices=RELEASES, metavar="COMMIT", help="also run each seed on this release")
+    parser.add_argument("--against", choices=ROLLING, metavar="COMMIT", help="also run each seed on this release")
     arguments = parser.parse_args()
     first, _, last = arguments.seeds.partition("-")
     cases = [case_of(arguments.profile, seed) for seed in range(int(first), int(last or first) + 1)]
