@@ -106,6 +106,13 @@ class RedisAddress:
         return f"Redis at {self.host}:{self.port}" if self.port else f"the Redis primary {self.host!r}"
 
 
+def check_url(resource: Resource) -> None:
+    """Raise InvalidResource if the URL has a mistake. A stored resource, or a URL with secrets, only gets a warning."""
+    read = FieldReader.of(resource)
+    if not references([resource.get("url")]) and (mistake := read.field("url", redis_url).mistake):
+        raise read.wrong("url", mistake)
+
+
 def url_warnings(resource: Resource) -> list[str]:
     """Return the warning about the URL of *resource*, if any. For a URL with secrets, see `warn_about_secret_url`."""
     with contextlib.suppress(InvalidResource, TemplateError):
