@@ -18,11 +18,11 @@ from tests.kinds.tables import KINDS
 from tests.released.constants import definition_of
 from tests.released.definitions import RESOURCES, manager_of_all_kinds
 from tests.released.python_names import INTEGRATIONS, python_facts
-from tests.released.surface import CHANGED, broken, collected, kept, public
+from tests.released.surface import broken, collected, kept, public
 
 
 def test_released_api_is_unchanged():
-    problems = broken(kept() | CHANGED, collected())
+    problems = broken(kept(), collected())
 
     assert not problems, "\n".join(["what was released has changed:", *problems])
 
@@ -44,18 +44,22 @@ def test_only_documented_names_are_added_to_the_list():
         "pydrm.integrations.oauth.OAuth.__aenter__",
         "pydrm.integrations.oauth.Grant.lock",
         "pydrm.integrations.discord.run(token=)",
-        "the logger pydrm",
-        "the logger pydrm.integrations.telegram",
+        "pydrm.ResourceManager.budgets",
+        "pydrm.testing.recorded.RecordedHold.checkpoints",
         "$ pydrm add",
     ]
     internal = [
         "pydrm.Hold.stalled",
         "pydrm.testing.simulation.raft_judge",
         "pydrm.testing.simulation.host.SimHost.starve(seconds=)",
-        "the logger pydrm.engine.replica",
+        "pydrm.Hold(lease=)",
     ]
 
     assert list(public(dict.fromkeys(documented + internal, ""))) == documented
+
+
+def test_the_list_has_only_documented_names():
+    assert kept().keys() - public(kept()).keys() == set()
 
 
 def test_every_integration_is_collected_without_the_sdks(monkeypatch):
