@@ -186,8 +186,7 @@ from pydrm import ResourceManager
 async def main():
     drm = ResourceManager.load(cluster="orders", node="a", data_dir="data")
     async with drm.lifespan():
-        while not drm.status()["lease"]["valid"]:
-            await asyncio.sleep(0.01)
+        await drm.start()
         # As on a full disk: no file may grow any more.
         resource.setrlimit(resource.RLIMIT_FSIZE, (0, 0))
         async with asyncio.timeout(30):

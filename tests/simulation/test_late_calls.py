@@ -27,7 +27,7 @@ def with_webhook(cluster):
 def signal(cluster, *names):
     """Do what `drm.lifespan` does at SIGTERM. `cluster.stop` then ends the lifespan."""
     for node in [cluster.nodes[name] for name in names]:
-        node.manager._on_stop_signal()
+        node.manager._web.signal_received()
         node.host.app.call_soon(node.host.app.create_task, node.manager._hand_over())
 
 

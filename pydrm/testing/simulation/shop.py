@@ -172,7 +172,7 @@ class Shop:
 
     def _serve_and_stop(self, host: SimHost, manager: ResourceManager, seconds: float) -> None:
         self._cluster._record(f"SIGTERM {host.name}")
-        manager._on_stop_signal()
+        manager._web.signal_received()
         host.app.create_task(manager._hand_over())
         host.app.call_later(seconds, lambda: host.app.create_task(manager.stop()))
 

@@ -56,7 +56,7 @@ def first_failure(kind, url, **options):
     scheme, fields = KINDS[kind]
 
     async def scenario():
-        async with ResourceManager(cluster="kinds", node="a") as drm:
+        async with ResourceManager(cluster="kinds", node="a", readable_variables=["NOT_SET_ANYWHERE"]) as drm:
             await drm.add(Resource("r", kind=kind, url=await url(scheme), **fields | options))
             await drm.publish("orders", {})
             await until(lambda: drm.resource("r")["origin"])

@@ -132,7 +132,7 @@ def test_stopping_worker_does_not_wait_for_a_node_that_will_not_return(settings,
 
             node.terminate()
             other.terminate()
-            await until(lambda: node.drm._workers.is_over if settings else "let go" in node.events)
+            await until(lambda: node.drm._web._workers.is_over if settings else "let go" in node.events)
 
             with pytest.raises(Unavailable, match=error):
                 await other.publish()
