@@ -179,3 +179,21 @@ async def test_stopping_node_hands_over_faster_if_its_deadline_is_near():
         return a.agent.handle_count
 
     assert await left_after_2_s(deadline_s=1) < await left_after_2_s(deadline_s=60) - 5
+
+
+@in_virtual_time
+async def test_detail_before_the_first_result_does_not_free_a_slot():
+    """A plain hook that waits for a thread sets such a detail."""
+    cluster, actor = AgentCluster(), Actor()
+
+    async def wait_for_thread(hold):
+        hold.waiting("thread", "waiting for a thread")
+        await asyncio.sleep(0.5)
+        await working(hold)
+
+    actor.script = wait_for_thread
+    cluster.add_node("a", actor, open_concurrency=4)
+    cluster.add(*(f"r{number}" for number in range(12)))
+
+    await asyncio.sleep(0.4)
+    assert sum(actor.runs.values()) == 4

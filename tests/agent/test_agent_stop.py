@@ -286,3 +286,15 @@ async def test_work_is_spawned_only_while_the_agent_runs():
     await asyncio.sleep(0.1)
 
     assert done == ["running"]
+
+
+@in_virtual_time
+async def test_last_node_does_not_reopen_the_resource_that_it_keeps():
+    cluster = AgentCluster()
+    node = cluster.add_node("a")
+    cluster.add("r")
+    await until(lambda: cluster.is_open("r"))
+
+    not_closed = await node.agent.close()
+
+    assert node.actor.runs["r"] == 1 and not not_closed

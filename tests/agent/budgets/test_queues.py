@@ -816,3 +816,17 @@ async def test_request_that_cannot_wait_does_not_take_the_turn_of_one_that_waits
 
     assert not node.gate("webhook", only_requests=True).take_request()
     await waiting
+
+
+@in_virtual_time
+async def test_connection_to_another_port_does_not_queue_behind_paced_ones():
+    node = await running_node()
+    node.gate("limited").start_cooldown(1.0, "429")
+    await asyncio.sleep(2)
+    node.queue(*(node.gate(f"r{number}") for number in range(20)))
+    await asyncio.sleep(0.1)
+
+    node.queue(node.gate_at_another_port("other"))
+
+    await asyncio.sleep(0.5)
+    assert "other" in node.entered and "r19" not in node.entered

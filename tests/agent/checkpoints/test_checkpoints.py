@@ -389,3 +389,26 @@ def test_quiet_resources_share_one_batch_per_interval() -> None:
             await handlers.holds["awaited"].checkpoint(1)
 
     run_scenario(scenario)
+
+
+def test_busy_resources_do_not_keep_the_others_from_saving() -> None:
+    """One command has no room for all, and each resource notes a new checkpoint during every commit."""
+
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        _, handlers = counting(cluster, "a", checkpoint_interval_s=0)
+        cluster.add(*(ids := [f"r{number}" for number in range(150)]))
+        await until(lambda: all(map(cluster.is_open, ids)))
+
+        def note_all() -> None:
+            for hold in handlers.holds.values():
+                hold.note_checkpoint("x" * (CHECKPOINT_BYTES_MAX - 10))
+
+        cluster.reject = lambda command: isinstance(command, SaveCheckpoints) and bool(note_all())
+        note_all()
+        await until(lambda: len(saves(cluster)) >= 8)
+
+        assert len(saves(cluster)[0].saves) < len(ids)
+        assert [id for id in ids if saved(cluster, id) is None] == []
+
+    run_scenario(scenario)

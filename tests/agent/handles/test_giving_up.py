@@ -6,8 +6,10 @@ from __future__ import annotations
 
 import asyncio
 
+from pydrm.agent.handles.failure import FailedAttempt
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.progress import STABLE_S
+from pydrm.agent.handles.retry_schedule import FAILING_S
 from pydrm.agent.health.stability import RETENTION_S
 from pydrm.agent.leader.quarantines import QuarantineWatch
 from pydrm.core.commands.resources import EndQuarantine
@@ -16,7 +18,8 @@ from pydrm.core.state.records.assignments import Condition, Phase
 from pydrm.core.state.records.definitions import Definition, Record, Suspension, SuspensionCause
 from pydrm.errors import ConfigurationError, Elsewhere, Temporary
 from tests.agent.agent_cluster import Actor, AgentCluster, run_scenario, until
-from tests.agent.handles.handlers import given_up, refusing
+from tests.agent.handles.handlers import forever, given_up, in_virtual_time, refusing, stay_open
+from tests.agent.handles.one_handle import OneHandle
 
 
 def test_a_resource_that_one_node_fails_to_open_is_opened_by_another() -> None:
@@ -269,3 +272,60 @@ def test_quarantines_are_ended_in_batches_oldest_first() -> None:
 
     assert [len(some) for some in ends] == [100, 100, 50, 0]
     assert [end.number for some in ends for end in some] == list(range(250))
+
+
+# --- a planned close is no failure -----------------------------------------------------------------------------------
+
+
+@in_virtual_time
+async def test_failing_resource_is_not_given_up_while_it_closes():
+    async def slow_to_close(hold):
+        hold.retrying("refused")
+        try:
+            await forever()
+        finally:
+            await asyncio.sleep(1.5)
+
+    one = OneHandle(slow_to_close)
+    await one.at(FAILING_S - 1)
+
+    await one.release()
+
+    assert one.give_ups == []
+
+
+@in_virtual_time
+async def test_failed_logout_does_not_end_a_probation():
+    async def failing_logout(hold):
+        try:
+            await stay_open(hold)
+        finally:
+            raise Temporary("no logout")
+
+    one = OneHandle(failing_logout)
+    one.handle._retries._is_on_probation = True
+    await one.at(1)
+
+    await one.release()
+
+    assert one.give_ups == []
+
+
+@in_virtual_time
+async def test_failed_logout_on_the_last_node_does_not_offer_the_resource_again():
+    async def failing_logout(hold):
+        hold._attempts._cause_elsewhere = "another cause"
+        hold.retrying("refused")
+        hold.stays = True
+        try:
+            await forever()
+        finally:
+            hold.stays = False
+            raise FailedAttempt("", None).attach(Temporary("no logout"))
+
+    one = OneHandle(failing_logout)
+    await one.at(45)
+
+    await one.release()
+
+    assert one.give_ups == []

@@ -9,14 +9,14 @@ from pydrm.agent.handles.failure import FailedAttempt
 from pydrm.agent.handles.hooks import HoldHooks
 from pydrm.agent.handles.running_call import MessageQueue
 from pydrm.core.state.records.assignments import Condition
-from pydrm.errors import Elsewhere, Permanent, Reconnect
+from pydrm.errors import Elsewhere, Permanent, Reconnect, Temporary
 from tests.agent.handles.handlers import forever, logged_runs, no_route
 from tests.agent.handles.one_handle import BACKOFF_S, CONNECTION, DRAIN_TIMEOUT_S, POLL, SOURCE, WEBHOOK, OneHandle
 from tests.agent.scripted import in_virtual_time, raising, working
 
 
 def open_queue(hold):
-    queue = Mock(MessageQueue, is_draining=False)
+    queue = Mock(MessageQueue, is_draining=False, unsaved=range(0))
     hold._calls.queue_opens(queue)
     return queue
 
@@ -264,3 +264,62 @@ async def test_reconnect_from_a_callback_does_not_hide_a_permanent_failure_of_th
 
     await one.at(60)
     assert (one.runs, one.handle.condition) == ([0], Condition.FAILED)
+
+
+@in_virtual_time
+async def test_reconnect_during_a_backoff_leaves_no_task_after_the_release():
+    async def rate_limited(hold):
+        raise FailedAttempt("", 429, reached=True, retry_after_s=60).attach(Temporary("later", delay=60))
+
+    one = OneHandle(rate_limited)
+    await one.at(1)
+    one.handle.reconnect()
+    await one.at(2)
+
+    await one.release()
+
+    assert asyncio.all_tasks() == {asyncio.current_task()}
+
+
+@in_virtual_time
+async def test_end_of_an_outage_ends_the_wait_between_two_runs_of_a_poll():
+    async def server_error(hold):
+        raise FailedAttempt("", 500, reached=True, wait_s=25).attach(Temporary("HTTP 500"))
+
+    one = OneHandle(server_error, working, kind=POLL)
+    await one.at(1)
+
+    one.handle.end_backoff(in_app=False)
+
+    await one.at(40)
+    assert one.runs == [0, 1]
+
+
+@in_virtual_time
+async def test_pending_reconnect_lets_the_before_close_of_a_release_deliver():
+    """The second request waits for its spacing, and is due while the release is in `before_close`."""
+    stored = []
+
+    async def store(message):
+        stored.append(message.data)
+
+    async def flushing(hold):
+        deliver = hold.deliverer("store")
+
+        async def flush():
+            for number in range(5):
+                await asyncio.sleep(0.6)
+                await deliver(number)
+
+        hold.before_close(flush)
+        await working(hold)
+
+    one = OneHandle(working, flushing, callback=store)
+    await one.at(1)
+    one.handle.reconnect()
+    await one.at(1.1)
+    one.handle.reconnect()
+
+    await one.release()
+
+    assert (len(one.runs), stored) == (2, [0, 1, 2, 3, 4])
