@@ -7,6 +7,7 @@ Serialization does that too, so an app's values must be converted wherever they 
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from enum import Enum
 from typing import Any
 
@@ -16,10 +17,16 @@ _PLAIN = frozenset({str, int, float, bool, type(None)})
 def is_plain(value: object) -> bool:
     """Return whether the JSON value *value* has no subclasses of scalars, at any depth."""
     if isinstance(value, dict):
-        value = [*value, *value.values()]
-    if isinstance(value, list):
-        return _PLAIN.issuperset(map(type, value)) or all(map(is_plain, value))
-    return type(value) in _PLAIN
+        return _PLAIN.issuperset(map(type, value)) and are_plain(value.values())
+    return are_plain(value) if isinstance(value, list) else type(value) in _PLAIN
+
+
+def are_plain(values: Iterable[object]) -> bool:
+    """Return whether each of *values* `is_plain`."""
+    for value in values:  # noqa: SIM110 (a loop takes half the time of `all`, for each resource that is added)
+        if type(value) not in _PLAIN and not is_plain(value):
+            return False
+    return True
 
 
 def plain(value: Any) -> Any:

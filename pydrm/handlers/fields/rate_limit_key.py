@@ -30,11 +30,8 @@ _BEFORE_PATH = re.compile(rf"(?:{_UNIT}*://)?{_UNIT}*")
 
 def group_of(resource: Resource) -> str:
     """Return the default budget group: the host of the URL, or "" if the host is a template and may differ."""
-    try:
-        host = urlsplit(str(resource.get("url"))).hostname
-    except ValueError:
-        return ""
-    return host if host is not None and "{" not in host else ""
+    up_to_path = str(resource.get("url")).split("/", 3)[:3]
+    return _host("/".join(up_to_path))
 
 
 def held_back_as(resource: Resource) -> str:
@@ -45,12 +42,9 @@ def held_back_as(resource: Resource) -> str:
     share a cooldown. Return "" if there is no host.
     """
     url = resource.get("url")
-    found = _BEFORE_PATH.match(url) if isinstance(url, str) else None
-    if found is None:
+    if not isinstance(url, str):
         return ""
-    scheme, separator, server = found[0].rpartition("://")
-    # Drop the credentials, which may be secrets too.
-    text = f"{scheme}{separator}{server.rpartition('@')[2]}"
+    text = _origin(url)
     try:
         if "{" in text:
             secrets = {name: f"{{{name}}}" for name in names_in(text) if name.startswith(_SECRETS)}
@@ -60,6 +54,23 @@ def held_back_as(resource: Resource) -> str:
         return _server(text)
     except (ValueError, KeyError):
         return ""
+
+
+@lru_cache(maxsize=256)
+def _host(origin: str) -> str:
+    try:
+        host = urlsplit(origin).hostname
+    except ValueError:
+        return ""
+    return host if host is not None and "{" not in host else ""
+
+
+@lru_cache(maxsize=256)
+def _origin(template: str) -> str:
+    """Return the URL *template* up to its path, without the credentials, which may be secrets too."""
+    found = _BEFORE_PATH.match(template)
+    scheme, separator, server = (found[0] if found else "").rpartition("://")
+    return f"{scheme}{separator}{server.rpartition('@')[2]}"
 
 
 # Cached because this runs before every connection, and thousands of connections share a few hosts.

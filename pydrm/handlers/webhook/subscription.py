@@ -109,7 +109,7 @@ def url_references(resource: Resource) -> list[str]:
 
 
 def headers_with_literal_references(resource: Resource) -> list[str]:
-    """Return the headers that have a secret reference inside other text. A customer may have set them, so it stays."""
+    """Return the headers that have a secret reference inside other text, which is not filled in."""
     headers = resource.get("headers")
     if not isinstance(headers, Mapping):
         return []
@@ -202,8 +202,7 @@ def _retry_schedule(value: Json, values: Values) -> tuple[float, ...] | None:
     if isinstance(value, list) and len(value) <= RETRIES_MAX and None not in value:
         with contextlib.suppress(InvalidField):
             return tuple(duration(None, 86_400.0)(delay, values) or 0.0 for delay in value)
-    each = "each above 0, at most a day and with a single unit"
-    wanted = f'a list of up to {RETRIES_MAX} delays, {each}, such as [10, "5m", "1h"]'
+    wanted = f'a list of up to {RETRIES_MAX} delays, each above 0 and at most a day, such as [10, "5m", "1h"]'
     raise InvalidField(f"must be {wanted}, not {value!r}")
 
 
@@ -256,7 +255,9 @@ def key_of(secret: str) -> bytes:
     if not secret.startswith(_PREFIX):
         raise ValueError(f"must be {_PREFIX} followed by a base64 key")
     try:
-        key = b64decode(secret.removeprefix(_PREFIX), validate=True)
+        # The libraries of Standard Webhooks accept a key without its padding.
+        encoded = secret.removeprefix(_PREFIX)
+        key = b64decode(encoded + "=" * (-len(encoded) % 4), validate=True)
     except (Error, ValueError):
         raise ValueError(f"must be {_PREFIX} followed by a base64 key") from None
     if len(key) not in _KEY_BYTES:
