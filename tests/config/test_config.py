@@ -1,7 +1,6 @@
 from __future__ import annotations
 
 import inspect
-import logging
 import re
 import subprocess
 from datetime import timedelta
@@ -192,7 +191,7 @@ def test_the_environment_can_have_all_settings_except_tables() -> None:
 
 
 def test_an_empty_variable_counts_as_not_given() -> None:
-    assert Config.load(environ={"PYDRM_DATA_DIR": ""}, cluster="orders", node="a").data_dir is None
+    assert Config.load(environ={"PYDRM_ADMIN": ""}, cluster="orders", node="a").admin is None
 
 
 def test_names_from_the_environment_can_be_sent_to_other_nodes() -> None:
@@ -375,38 +374,50 @@ def test_resources_are_a_list(value: object) -> None:
     refused(field="resources", cluster="orders", node="a", resources=value)
 
 
-def test_an_open_admin_address_beyond_loopback_is_logged_as_a_warning(caplog: pytest.LogCaptureFixture) -> None:
-    """Everyone who reaches it can change the cluster."""
-    tls = {"tls_cert": "a.pem", "tls_key": "a.key", "tls_ca": "ca.pem", "admin_tls": "true"}
-    with caplog.at_level(logging.WARNING):
-        Config.load(**voter(admin="127.0.0.1:8001"))
-        Config.load(**voter(admin="10.0.0.1:8001", admin_token_file="admin.token"))
-        Config.load(**voter(admin="10.0.0.1:8001", **tls))
-        quiet = list(caplog.messages)
-        Config.load(**voter(admin="10.0.0.1:8001"))
-
-    assert quiet == []
-    assert len(caplog.messages) == 1
-    assert "10.0.0.1:8001" in caplog.messages[0]
+@pytest.mark.parametrize("value", ["", " ", '""'])
+@pytest.mark.parametrize("variable", ["PYDRM_PEERS", "PYDRM_DISCOVER", "PYDRM_DATA_DIR", "PYDRM_CONFIG"])
+def test_a_single_node_rejects_an_empty_variable(variable: str, value: str) -> None:
+    """Each such replica would be a cluster of one, or lose its state."""
+    with pytest.raises(ConfigurationError, match=f"{variable}: is empty"):
+        Config.load(None, {variable: value}, cluster="orders", node="a")
 
 
-@pytest.mark.parametrize(
-    ("environ", "causes"),
-    [
-        ({"PYDRM_PEERS": ""}, ["PYDRM_PEERS is empty"]),
-        ({"PYDRM_BIND": "127.0.0.1:7001"}, ["bind is set without peers"]),
-        ({}, []),
-        ({"PYDRM_BIND": "127.0.0.1:7001", "PYDRM_PEERS": "a=127.0.0.1:7001"}, []),
-    ],
-)
-def test_a_replica_that_has_lost_its_peers_is_accepted_with_a_warning(
-    environ: dict[str, str], causes: list[str], caplog: pytest.LogCaptureFixture
-) -> None:
-    """Each such replica would be a cluster of one, and hold every resource."""
-    with caplog.at_level(logging.WARNING):
-        Config.load(None, environ, cluster="orders", node="a")
+def test_an_empty_variable_is_ignored_if_something_else_has_the_setting(tmp_path: Path) -> None:
+    path = tmp_path / "pydrm.toml"
+    path.write_text('[pydrm]\ncluster = "orders"\nnode = "a"\n')
+    empty = dict.fromkeys(["PYDRM_DATA_DIR", "PYDRM_CONFIG"], "")
 
-    assert [message.partition(", so a is a single-node cluster")[0] for message in caplog.messages] == causes
+    assert Config.load(path, empty, data_dir="here").data_dir == Path("here")
+    assert Config.load(None, {**empty, "PYDRM_PEERS": "", "PYDRM_DISCOVER": ""}, **voter()).peers == PEERS
+
+
+@pytest.mark.parametrize("variables", [{}, {"PYDRM_PEERS": ","}])
+def test_bind_without_peers_is_rejected(variables: dict[str, str]) -> None:
+    with pytest.raises(ConfigurationError, match="bind: is set without peers"):
+        Config.load(None, variables, cluster="orders", node="a", bind=PEERS["a"])
+
+
+def test_a_sole_voter_can_list_itself() -> None:
+    peers = {"a": PEERS["a"]}
+
+    assert Config.load(cluster="orders", node="a", bind=PEERS["a"], peers=peers).peers == peers
+
+
+def test_a_voter_with_peers_cannot_keep_its_state_in_memory() -> None:
+    refused(field="data_dir", **voter(data_dir=":memory:"))
+
+
+@pytest.mark.parametrize("name", ["$STATE_DIRECTORY", "${STATE}", "$(STATE)", "data # on the volume"])
+def test_an_unexpanded_data_dir_is_rejected_unless_it_exists(tmp_path: Path, name: str) -> None:
+    path = tmp_path / name
+    variables = {"PYDRM_CLUSTER": "orders", "PYDRM_NODE": "a", "PYDRM_DATA_DIR": str(path)}
+
+    with pytest.raises(ConfigurationError, match="has a variable or a comment"):
+        Config.load(None, variables)
+    assert Config.load(None, variables, data_dir=str(path)).data_dir == path
+
+    path.mkdir()
+    assert Config.load(None, variables).data_dir == path
 
 
 @pytest.mark.parametrize("missing", ["tls_cert", "tls_key", "tls_ca"])
@@ -511,6 +522,7 @@ def test_env_file_artifacts_are_stripped_from_values(tmp_path: Path, monkeypatch
         f"{MARK}PYDRM_CLUSTER": "orders\r",
         "PYDRM_NODE": '"a"',
         "PYDRM_BIND": "'127.0.0.1:7001'\r",
+        "PYDRM_PEERS": '"a=127.0.0.1:7001"',
         "PYDRM_DATA_DIR": '"var/a"\r',
         "PYDRM_LEASE_TTL": '"2.5"',
         "PYDRM_INSECURE": "true ",

@@ -478,7 +478,7 @@ def test_a_hello_without_members_is_read():
 def test_a_hello_of_a_later_wire_format_is_read():
     """It has unknown fields. A node can only be told why it is rejected if its Hello can be decoded."""
     fields = [1, 8, "orders", "a", "voter", "replica-a", "", 1, "nonce", "a:7000", ["a"], [], 0, 7]
-    fields += [5, 0, 0, 0, "", False, False, False, "", "new", {"newer": 1}]
+    fields += [5, 0, 0, 0, "", False, False, False, "", [], "new", {"newer": 1}]
 
     assert decode_frame(msgspec.msgpack.encode(fields)) == Hello(
         8, "orders", "a", "voter", "replica-a", "", 1, "nonce", "a:7000", ("a",), oldest_version=7, log_end=5

@@ -344,3 +344,18 @@ def longest_gap(cluster: SimulatedCluster) -> float:
         elif what == "opens" and id in closed:
             longest = max(longest, float(at) - closed.pop(id))
     return longest if not closed else float("inf")
+
+
+@pytest.mark.parametrize("is_expected", [False, True])
+def test_rejected_add_is_a_violation_unless_the_scenario_expects_it(is_expected: bool):
+    """A scenario that misspells its kind would otherwise pass without having run its handler."""
+    with SimulatedCluster(1, nodes=1) as cluster:
+        cluster.add(Resource("feed", kind="hled"), via="a", may_be_rejected=is_expected)
+        cluster.run(1.0)
+        cluster.add(corrected := Resource("feed", kind="held"), via="a")
+        cluster.settle()
+
+        assert ["add feed was rejected" in text and "hled" in text for text in cluster.verify()] == (
+            [] if is_expected else [True]
+        )
+        assert cluster.acknowledged == {"feed": corrected}

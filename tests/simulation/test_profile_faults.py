@@ -71,6 +71,10 @@ VOTERS = {
     "replay_apart": "partition.*kill.*start",
     "resize": "remove voter .: done.*add voter .: done",
 }
+RECOVERIES = {
+    "recover": "pydrm recover on.*has replaced this node's cluster.*add voter .: done",
+    "recover_by_mistake": r"pydrm recover on (.).*wipe \1.*replace voter \1: done",
+}
 REPLICAS = {
     "block_loops": "block p.'s app",
     "crash": lambda cluster: not {"p1", "p2", "p3"} <= cluster.nodes.keys(),
@@ -119,7 +123,7 @@ FEEDS = {
     "drop": "closes r1",
     "reconnect": "closes r1",
 }
-EFFECTS = NODES | VOTERS | REPLICAS | KUBERNETES | RELEASES | SHOP | FEEDS
+EFFECTS = NODES | VOTERS | RECOVERIES | REPLICAS | KUBERNETES | RELEASES | SHOP | FEEDS
 
 # The faults that need an earlier one.
 EARLIER = {"lose_stable": "canary", "promote": "canary", "roll_back": "canary", "restore_directory": "stop_process"}
@@ -164,7 +168,8 @@ def cluster_for(fault, shop):
 def prepare(cluster, fault, shop):
     """Let the cluster form and hold r1, and return its `RandomFaults`."""
     kind = "feed" if fault in FEEDS else "held"
-    faults = RandomFaults(cluster, {"resize": 0} if fault in VOTERS else {}, kind=kind, shop=shop)
+    rates = {"resize": 0} if fault in VOTERS else {"recover": 0} if fault in RECOVERIES else {}
+    faults = RandomFaults(cluster, rates, kind=kind, shop=shop)
     # These are chosen at random for each run.
     faults._may_forget = True
     if fault in VOTERS:

@@ -7,10 +7,13 @@ from pathlib import Path
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from pydrm import Resource
-from pydrm.core.decide.recovery import SKIPPED_NUMBERS
 from pydrm.engine.disk.recovery import Recovered, recover
+from pydrm.engine.links.frames import Hello
+from pydrm.engine.links.other_clusters import OtherClusters
+from pydrm.system.clock import SystemClock
 from pydrm.testing.simulation import SimulatedCluster
 
 TTL_S = 2.0
@@ -29,8 +32,8 @@ def cluster() -> Iterator[SimulatedCluster]:
         yield made
 
 
-def recover_on(cluster: SimulatedCluster, name: str, *, longest_lease_s: float = 0.0) -> Recovered:
-    random = Random(7)
+def recover_on(cluster: SimulatedCluster, name: str, *, longest_lease_s: float = 0.0, seed: int = 7) -> Recovered:
+    random = Random(seed)
     for node in cluster.nodes.values():
         node.is_out = False  # what it has forgotten it had promised to another cluster
     # Positions that only the lost majority knew of are lost with it.
@@ -93,7 +96,7 @@ def test_recovery_from_one_of_three_reassigns_after_one_lease_and_others_rejoin(
     assert done.lost_voters == ("a", "b")
     assert held_on(cluster, "c") == RESOURCES
     assert min(opened(cluster)[before:]) - started > TTL_S
-    assert min(tokens(cluster)) > highest + SKIPPED_NUMBERS - 100
+    assert min(tokens(cluster)) > highest + 2**24 - 100
     assert voters(cluster, "c") == ["c"]
 
     for name in "ab":
@@ -167,6 +170,92 @@ def test_partitioned_old_node_is_rejected(cluster: SimulatedCluster):
     cluster.settle()
     assert [held_on(cluster, name) for name in "abc"] == [3, 3, 3]
     assert cluster.verify() == []
+
+
+def recover_c(cluster: SimulatedCluster) -> None:
+    """Cut the power of all voters, and start c as a new cluster."""
+    for name in "abc":
+        cluster.power_cut(name)
+    recover_on(cluster, "c")
+    cluster.start("c")
+    cluster.run(0.5)
+
+
+def failures(cluster: SimulatedCluster) -> dict[str, str]:
+    return {name: str(node.failure) for name, node in cluster.nodes.items() if node.failure is not None}
+
+
+def test_old_voters_that_boot_after_a_recovery_exit(cluster: SimulatedCluster):
+    recover_c(cluster)
+
+    for name in "ab":
+        cluster.start(name)
+    cluster.run(2 * TTL_S)
+
+    assert failures(cluster).keys() == {"a", "b"}
+    assert "c belongs to the new one. To join it, move this node's data_dir aside" in failures(cluster)["a"]
+    assert held_on(cluster, "c") == RESOURCES
+    assert cluster.verify() == []
+
+
+def test_voter_of_the_first_cluster_exits_after_a_second_recovery_from_another_node(cluster: SimulatedCluster):
+    recover_c(cluster)
+    cluster.wipe("b")
+    cluster.nodes["b"].is_out = False
+    cluster.start("b")
+    cluster.run(1.0)
+    cluster.change_voters("add", "b", via="c")
+    cluster.run(1.0)
+    for name in "bc":
+        cluster.power_cut(name)
+    recover_on(cluster, "b", seed=8)
+
+    for name in "ba":
+        cluster.start(name)
+        cluster.run(1.0)
+
+    assert failures(cluster).keys() == {"a"}
+
+
+def test_mistaken_recovery_stops_only_voters_that_restart_and_can_be_undone():
+    """The undo follows the message. A worker has no vote, so its exit would end no cluster."""
+    with SimulatedCluster(1, workers=1) as cluster:
+        cluster.run(2.0)
+        cluster.kill("c")
+        recover_on(cluster, "c")
+        cluster.start("c")
+        cluster.add(Resource("later", kind="held"), via="a")
+        cluster.kill("w1")
+        cluster.start("w1")
+        cluster.run(1.0)
+        assert failures(cluster) == {}
+
+        cluster.kill("a")
+        cluster.start("a")
+        cluster.run(0.5)
+        assert failures(cluster).keys() == {"a"}
+        assert "undo it: stop c and the rest of the new cluster, and start this node again" in failures(cluster)["a"]
+
+        cluster.wipe("c")
+        cluster.start("a")
+        cluster.settle()
+        assert ([*cluster.third_party.held()], cluster.verify()) == (["later"], [])
+
+
+def test_recovered_copy_that_dials_a_starting_voter_does_not_stop_it():
+    """A drill runs at its own address, and production never dials that."""
+    mine = Hello(
+        1, "orders", "a", "voter", "id-a", "orders-1", 1, "n", "a:1", (), members=(("a", "id-a"), ("c", "id-c"))
+    )
+    copy = replace(mine, node="c", cluster_id="orders-2", replaces=("orders-1",))
+    others = OtherClusters(SystemClock())
+
+    others.rejected(mine, copy, "another cluster", dialled=False)
+    others.rejected(mine, replace(copy, replaces=()), "another cluster", dialled=True)
+    assert others.recovery() is None
+
+    others.rejected(mine, copy, "another cluster", dialled=True)
+    assert others.recovery() is not None
 
 
 def recovered_while_the_lease_of_another_runs(cluster: SimulatedCluster) -> None:

@@ -46,18 +46,30 @@ def recovered(*names: str, resources: int = 4) -> Cluster:
     ("before", "after"),
     [
         pytest.param(NOW_US - 86_400 * 10**6, NOW_US, id="a day behind"),
-        pytest.param(NOW_US - 10**6, NOW_US - 10**6 + SKIPPED_NUMBERS, id="a second behind"),
+        pytest.param(NOW_US - 10**6, NOW_US - 10**6 + 2**24, id="a second behind"),
         pytest.param(2 * NOW_US, 2 * NOW_US + SKIPPED_NUMBERS, id="ahead"),
-        pytest.param(500, 500 + SKIPPED_NUMBERS, id="not from the clock"),
+        pytest.param(500, NOW_US, id="not from the clock"),
     ],
 )
-def test_counter_from_the_clock_rises_to_at_least_the_clock(before: int, after: int):
+def test_counter_rises_to_at_least_the_clock(before: int, after: int):
     state = cluster("a").state
     state.next_number = before
 
     begin(state)
 
     assert state.next_number == after
+
+
+def test_counter_skips_the_lost_numbers_if_the_clock_was_never_set():
+    state = cluster("a").state
+    state.next_number = 500
+
+    for change in decide_begin_recovery(
+        state, node="a", replica_id="replica-a", cluster_id=AGAIN, wall_us=10**8
+    ).changes:
+        evolve(state, change)
+
+    assert state.next_number == 500 + SKIPPED_NUMBERS
 
 
 def test_recovery_creates_a_new_single_voter_cluster():
@@ -77,7 +89,7 @@ def test_recovered_counters_start_beyond_those_of_the_lost_log():
 
     begin(machine.state)
 
-    assert machine.state.next_number == number + SKIPPED_NUMBERS
+    assert machine.state.next_number == NOW_US > number + SKIPPED_NUMBERS
     assert machine.state.next_incarnation == incarnation + SKIPPED_NUMBERS
 
 
@@ -90,7 +102,7 @@ def test_recovery_can_be_started_repeatedly():
 
     assert machine.state.settings is not None
     assert machine.state.settings.voters_revision == 3
-    assert machine.state.next_number == number + SKIPPED_NUMBERS
+    assert machine.state.next_number == number + 2**24
 
 
 @pytest.mark.parametrize(("node", "replica_id"), [("w1", "replica-w1"), ("a", "another")])

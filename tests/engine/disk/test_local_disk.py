@@ -17,6 +17,12 @@ from pydrm.errors import ConfigurationError
 from tests.small_disk import run_on_small_disk
 
 
+@pytest.fixture(autouse=True)
+def _without_full_sync(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Sync with `os.fsync` on macOS too, because the tests replace that."""
+    monkeypatch.delattr(fcntl, "F_FULLFSYNC", raising=False)
+
+
 def mode(path: Path) -> int:
     return stat.S_IMODE(path.stat().st_mode)
 
@@ -373,6 +379,49 @@ def test_large_rewrite_is_synced_in_steps(tmp_path: Path, monkeypatch: pytest.Mo
     file.close()
 
     assert calls == [(b"1234", 1), "sync", (b"5678", 5), "sync", (b"9", 9), "sync"]
+
+
+def imitate_macos(monkeypatch: pytest.MonkeyPatch, error: int = 0) -> list[str]:
+    """Return a list that gets the kind of each sync. `F_FULLFSYNC` fails with *error*, if given."""
+    syncs = []
+
+    def full_sync(descriptor: int, command: int) -> None:
+        assert command == fcntl.F_FULLFSYNC
+        if error:
+            raise OSError(error, os.strerror(error))
+        syncs.append("full")
+
+    monkeypatch.setattr(fcntl, "F_FULLFSYNC", 51, raising=False)
+    monkeypatch.setattr(fcntl, "fcntl", full_sync)
+    monkeypatch.delattr(os, "fdatasync", raising=False)
+    monkeypatch.setattr(os, "fsync", lambda descriptor: syncs.append("plain"))
+    return syncs
+
+
+@pytest.mark.parametrize(("error", "kind"), [(0, "full"), (errno.ENOTSUP, "plain")])
+def test_macos_flushes_the_drive_if_the_file_system_can(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: int, kind: str
+):
+    file = LocalDisk().open(tmp_path / "journal")
+    syncs = imitate_macos(monkeypatch, error)
+
+    file.append(b"one")
+    file.truncate(1)
+    LocalDisk().replace(tmp_path / "identity.json", b"new")
+    file.close()
+
+    assert syncs == [kind] * 4
+
+
+def test_failed_flush_is_not_hidden_by_a_plain_sync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    file = LocalDisk().open(tmp_path / "journal")
+    syncs = imitate_macos(monkeypatch, errno.EIO)
+
+    with pytest.raises(OSError, match="Input/output error"):
+        file.append(b"one")
+    file.close()
+
+    assert syncs == []
 
 
 def test_without_fdatasync_the_whole_file_is_synced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):

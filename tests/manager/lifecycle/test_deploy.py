@@ -1,4 +1,4 @@
-"""`apply_on_deploy` in simulated clusters: rolling deploys, restarts half-way, and rollbacks."""
+"""Edited configurations in simulated clusters, with and without `apply_on_deploy`: deploys, canaries and rollbacks."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def test_each_node_that_warns_of_a_pending_configuration_logs_the_end(
     deploy(cluster, "abc", NEW)
 
     for name in "ab":
-        warnings = [record.event_name for record in caplog.records if record.node == name]
+        warnings = [record.event_name for record in caplog.records if getattr(record, "node", "") == name]
         assert warnings == ["config.pending", "config.applied"]
 
 
@@ -128,16 +128,6 @@ def test_nothing_is_removed_while_a_voter_lacks_the_setting(cluster: SimulatedCl
     assert defined(cluster) == {*NEW}
 
 
-@pytest.mark.slow
-def test_without_the_setting_a_deploy_only_adds_and_names_it(
-    cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture
-) -> None:
-    deploy(cluster, "abc", NEW, applies=False)
-
-    assert defined(cluster) == {*OLD, NEW[1]}
-    assert "set apply_on_deploy" in caplog.text
-
-
 @pytest.mark.costly
 def test_canary_waits_while_the_old_voters_are_blocked(cluster: SimulatedCluster) -> None:
     deploy(cluster, "abc", OLD)
@@ -165,3 +155,80 @@ def test_canary_waits_a_minute_for_old_non_voters(monkeypatch: pytest.MonkeyPatc
 
         cluster.run(6.0)
         assert defined(cluster) == {*NEW}
+
+
+# --- without the setting ---------------------------------------------------------------------------------------------
+
+
+def warnings_of(caplog: pytest.LogCaptureFixture, event_name: str) -> list[str]:
+    return [record.getMessage() for record in caplog.records if record.event_name == event_name]
+
+
+@pytest.mark.costly
+def test_edit_applies_once_all_nodes_have_it_and_removes_nothing(
+    cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    deploy(cluster, "a", NEW, applies=False)
+    deploy(cluster, "b", OLD, applies=False)
+    assert defined(cluster) == {*OLD, NEW[1]}
+    caplog.clear()
+
+    deploy(cluster, "bc", NEW, applies=False)
+
+    assert defined(cluster) == {*NEW, OLD[1]}
+    assert any("'deleted' is no longer in the configuration" in text for text in warnings_of(caplog, "config.differs"))
+
+
+@pytest.mark.slow
+def test_change_at_run_time_outlasts_an_edit(cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture) -> None:
+    cluster.add(mine := Resource("changed", kind="held", version=9), via="a")
+    cluster.run(0.5)
+
+    deploy(cluster, "abc", NEW, applies=False)
+
+    assert manager(cluster).get("changed") == mine
+    assert warnings_of(caplog, "config.pending") == []
+    assert sum("its own version: resource 'changed'" in text for text in warnings_of(caplog, "config.differs")) == 3
+
+
+@pytest.mark.slow
+def test_node_with_its_own_list_does_not_block_the_nodes_with_the_setting() -> None:
+    with SimulatedCluster(1, nodes=1, workers=1, settings={"resources": OLD}) as cluster:
+        cluster.run(2.0)
+        deploy(cluster, ["w1"], (own := Resource("own", kind="held"),), applies=False)
+
+        deploy(cluster, "a", NEW)
+
+        assert defined(cluster) == {*NEW, OLD[1], own}
+
+
+@pytest.mark.slow
+def test_canary_without_the_setting_permits_no_removal(cluster: SimulatedCluster) -> None:
+    deploy(cluster, "ab", NEW)
+    deploy(cluster, "c", NEW, applies=False)
+
+    assert defined(cluster) == {*NEW, OLD[1]}
+
+
+@pytest.mark.slow
+def test_voter_without_resources_does_not_count_for_a_canary() -> None:
+    with SimulatedCluster(1, nodes=1, workers=2) as cluster:
+        cluster.run(2.0)
+        deploy(cluster, ["w1", "w2"], OLD, applies=False)
+        deploy(cluster, ["w1"], NEW, applies=False)
+
+        cluster.stop("w2")
+        cluster.run(3.0)
+        assert manager(cluster).get("changed") == OLD[0]
+
+        deploy(cluster, ["w2"], NEW, applies=False)
+        assert manager(cluster).get("changed") == NEW[0]
+
+
+@pytest.mark.slow
+def test_order_of_keys_does_not_repeat_an_edit(cluster: SimulatedCluster) -> None:
+    """A mapping that was built from a set has another order in each process."""
+    for name, keys in [("a", "xyz"), ("b", "yzx"), ("c", "zxy"), ("a", "zyx")]:
+        deploy(cluster, name, (Resource("changed", kind="held", symbols=dict.fromkeys(keys, 1)),), applies=False)
+
+    assert [entry["cause"] for entry in manager(cluster).history("changed")].count("updated") == 1

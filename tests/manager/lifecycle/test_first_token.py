@@ -42,25 +42,37 @@ async def token_of_a_new_resource(id: str = "r", **settings: Any) -> int:
         return assignment.token
 
 
-def test_each_new_cluster_with_the_clock_has_higher_tokens_than_the_one_before() -> None:
+def test_each_new_cluster_has_higher_tokens_than_the_one_before() -> None:
     began = time.time()
 
-    first, second = (asyncio.run(token_of_a_new_resource(first_token="clock")) for _ in range(2))
+    first, second = (asyncio.run(token_of_a_new_resource()) for _ in range(2))
 
     assert began * 1e6 < first < second < 2**53
 
 
-def test_the_default_starts_with_small_tokens() -> None:
-    assert asyncio.run(token_of_a_new_resource()) < 10
+def test_tokens_can_start_at_one() -> None:
+    assert asyncio.run(token_of_a_new_resource(first_token=1)) < 10
+
+
+def test_the_default_is_not_reported_for_a_cluster_with_small_tokens(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    asyncio.run(token_of_a_new_resource("r", first_token=1, data_dir=tmp_path))
+
+    with caplog.at_level("INFO"):
+        token = asyncio.run(token_of_a_new_resource("s", data_dir=tmp_path))
+
+    assert token < 20
+    assert "first_token" not in caplog.text
 
 
 @pytest.mark.sampled(every=3)
-@pytest.mark.parametrize(("before", "after"), [(None, "clock"), (5000, 100), (5000, 9000)])
-def test_an_existing_cluster_keeps_its_counter(tmp_path: Path, before: int | None, after: int | str) -> None:
+@pytest.mark.parametrize(("before", "after"), [(1, "clock"), (5000, 100), (5000, 9000)])
+def test_an_existing_cluster_keeps_its_counter(tmp_path: Path, before: int, after: int | str) -> None:
     first = asyncio.run(token_of_a_new_resource("r", first_token=before, data_dir=tmp_path))
     second = asyncio.run(token_of_a_new_resource("s", first_token=after, data_dir=tmp_path))
 
-    assert (before or 1) <= first < second < first + 20
+    assert before <= first < second < first + 20
 
 
 @pytest.mark.costly
@@ -134,6 +146,18 @@ def test_changes_wait_for_the_last_voter_but_not_for_an_older_one(caplog: pytest
 
     assert not first_token.is_pending
     assert "fencing tokens continue at 1" in caplog.text
+
+
+def test_a_node_that_has_not_joined_names_the_quorum_and_gives_up_at_its_stop() -> None:
+    engine: Any = SimpleNamespace(state=State())
+    first_token = FirstToken(Config.load(cluster="orders", node="a"), engine, UpgradeWait("a"), SystemClock())
+
+    with pytest.raises(Unavailable, match="no quorum") as raised:
+        asyncio.run(first_token.apply(0))
+    with pytest.raises(Unavailable, match="stop"):
+        asyncio.run(first_token.apply(3600, has_stopped=lambda: True))
+
+    assert raised.value.unsent
 
 
 def test_the_command_needs_protocol_3_and_takes_effect_once() -> None:

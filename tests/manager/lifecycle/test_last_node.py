@@ -1,4 +1,4 @@
-"""When the last node stops, no next holder waits for its `on_released` hooks."""
+"""When the last node stops, no next holder waits for its `on_released` hooks, or sends its waiting events."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from pydrm import Hold, Resource, ResourceManager
+from pydrm import Hold, Resource, ResourceManager, Webhook
 from tests.virtual_time import VirtualHost, VirtualTime
 
 
@@ -51,3 +51,18 @@ def test_hung_hook_is_cancelled_within_drain_timeout_and_the_node_resigns(caplog
 
     assert "on_released took longer than 19.5 s and was cancelled" in caplog.text
     assert [row["state"] for row in drm.status()["nodes"]] == ["left"]
+
+
+@pytest.mark.parametrize(("has_directory", "events", "errors"), [(False, 2, 1), (False, 0, 0), (True, 2, 0)])
+def test_deliveries_that_end_with_the_node_are_logged(tmp_path, caplog, has_directory, events, errors):
+    async def program() -> None:
+        async with ResourceManager(cluster="c", node="a", data_dir=tmp_path if has_directory else None) as drm:
+            await drm.add(Webhook("hook", url="http://127.0.0.1:9/", topics=["orders"], allow=["127.0.0.1"]))
+            await drm.pause("hook")
+            for number in range(events):
+                await drm.publish("orders", number)
+
+    asyncio.run(program())
+
+    assert caplog.text.count("so 2 waiting or failed deliveries will never be sent") == errors
+    assert sum(record.levelname == "ERROR" for record in caplog.records) == errors
