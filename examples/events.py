@@ -31,7 +31,7 @@ async def main(url: str | None, count: int) -> None:
     seen = 0
     enough = asyncio.Event()
 
-    @drm.on_message("orders", on_error="retry")
+    @drm.on_message("orders")
     async def on_order(event: StreamEvent) -> None:
         nonlocal seen
         # When this returns, the event's ID becomes the checkpoint.

@@ -74,7 +74,7 @@ def set_up(drm: ResourceManager, exchange: str) -> None:
             yield
             renewal.cancel()
 
-    @drm.on_message("account", on_error="retry")
+    @drm.on_message("account")
     async def on_account(message: Message) -> None:
         orders = message.state["orders"]
         match message.data:

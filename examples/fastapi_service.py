@@ -59,7 +59,7 @@ def prices() -> sqlite3.Connection:
 
 
 # If the database is locked or the event cannot be published, the price is retried instead of dropped.
-@drm.on_message("price", on_error="retry")
+@drm.on_message("price")
 async def on_price(message: Message) -> None:
     if "price" not in message.data or "time" not in message.data:
         raise Permanent("no price or time")  # skips this message, which would otherwise be retried forever

@@ -69,7 +69,7 @@ async def main(port: int, web_port: int) -> None:
     address = f"127.0.0.1:{port}"
     drm = ResourceManager(cluster="six", node="first", bind=address, peers={"first": address})
 
-    @drm.on_message("updates", on_error="retry")
+    @drm.on_message("updates")
     async def on_update(message: Message) -> None: ...  # your code goes here
 
     async with drm:

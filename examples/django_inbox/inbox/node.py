@@ -123,6 +123,6 @@ def make_node():
     drm = ResourceManager.load(sources=[source], apply_on_deploy=True)
     drm.source("customers", Customers)
     drm.on_connect(log_in)
-    drm.on_message(store_event, on_error="retry")
+    drm.on_message(store_event)
     drm.handler("mailbox", mailbox, guard_ports=[settings.IMAP_PORT], guarded=True)
     return drm
