@@ -62,7 +62,7 @@ def prices() -> sqlite3.Connection:
 @drm.on_message("price")
 async def on_price(message: Message) -> None:
     if "price" not in message.data or "time" not in message.data:
-        raise Permanent("no price or time")  # skips this message, which would otherwise be retried forever
+        raise Permanent("no price or time")  # skips this message
     symbol, price = message.resource.id, message.data["price"]
     with closing(prices()) as database, database:
         # The fencing token rejects late writes from a previous holder that was frozen.
