@@ -1,4 +1,4 @@
-"""A source with `keep_checkpoints` warns once when it removes webhooks that have undelivered events."""
+"""A source warns once when it removes webhooks that have undelivered events."""
 
 from __future__ import annotations
 
@@ -8,10 +8,16 @@ import pytest
 from aiohttp import web
 
 from pydrm import Webhook
+from pydrm.sources import unlisted
 from tests.real_kinds.cluster import with_cluster
 
 
-async def listed(cluster, ids: list[str], keep: object):
+@pytest.fixture(autouse=True)
+def removed_by_the_next_list(monkeypatch):
+    monkeypatch.setattr(unlisted, "UNLISTED_S", 0)
+
+
+async def listed(cluster, ids: list[str]):
     """Start nodes a and b, with a source of the webhooks *ids* on b. All but "idle" have an undelivered event."""
 
     async def fail(request):
@@ -23,7 +29,7 @@ async def listed(cluster, ids: list[str], keep: object):
             return [Webhook(id, url=f"http://{host}/", topics=id, **fields) for id in ids]
 
     host = await cluster.serve_http(fail)
-    source = {"id": "hooks", "kind": "hooks", "allow_secrets": True, "max_shrink": 1.0, "keep_checkpoints": keep}
+    source = {"id": "hooks", "kind": "hooks", "allow_secrets": True, "max_shrink": 1.0}
     _, drm = await cluster.start_pair(lambda drm: drm.source("hooks")(Hooks), sources=[source])
     await drm.uncordon("b")
     await drm.move("hooks", "b")
@@ -39,30 +45,28 @@ async def listed(cluster, ids: list[str], keep: object):
 @with_cluster
 async def test_removal_of_several_webhooks_is_one_warning(cluster):
     ids = ["stays", "ann", "bob", "cat", "dan", "eve", "idle"]
-    drm = await listed(cluster, ids, "1d")
+    drm = await listed(cluster, ids)
 
-    for remaining in (6, 1, 1):
+    for remaining in (6, 6, 1, 1, 1):
         del ids[remaining:]
         await drm.refresh("hooks")
         await asyncio.sleep(1)
 
     assert cluster.logged("webhook.dropped") == [
-        "the source 'hooks' no longer lists 'ann', 'bob', 'cat' and 2 more webhooks: dropping the undelivered events, "
-        "even if the webhook returns; to keep them, pause it instead resource=ann node=b"
+        "the source 'hooks' no longer lists 'ann', 'bob', 'cat' and 2 more webhooks: dropping the undelivered events; "
+        "to suspend a customer, keep listing the webhook, and pause it resource=ann node=b"
     ]
 
 
-@pytest.mark.sampled(every=3)
-@pytest.mark.parametrize(("keep", "warnings"), [(90, 1), ("0s", 0), (None, 0)])
 @with_cluster
-async def test_first_list_after_a_move_only_warns_with_the_field(cluster, keep, warnings):
-    """Every source keeps the checkpoints of the resources that this list removes."""
+async def test_removal_after_a_move_warns(cluster):
     ids = ["stays", "ann", "bob"]
-    drm = await listed(cluster, ids, keep)
+    drm = await listed(cluster, ids)
 
     ids.pop()
     await drm.move("hooks", "a")
     await asyncio.sleep(2)
+    await drm.refresh("hooks")
+    await asyncio.sleep(1)
 
-    assert drm.get("bob") is None
-    assert len(cluster.logged("webhook.dropped")) == warnings
+    assert (drm.get("bob"), len(cluster.logged("webhook.dropped"))) == (None, 1)

@@ -10,6 +10,7 @@ from aiohttp import web
 
 from pydrm import Fenced, Resource, ResourceManager, Unavailable
 from pydrm.agent.leader import upgrade
+from pydrm.manager.lifecycle.new_cluster import PROTOCOL_TIMEOUT_S
 from pydrm.testing.simulation import SimulatedCluster
 from tests.matrix.third_party import SIGNING_KEY
 from tests.real_kinds.cluster import with_cluster
@@ -101,13 +102,15 @@ async def test_event_waits_for_configured_webhooks(cluster):
 
 
 @with_cluster
-async def test_after_a_failed_fetch_only_matching_events_are_accepted(cluster):
+async def test_after_a_failed_fetch_only_events_for_a_named_webhook_are_accepted(cluster):
+    """The source's webhooks may want an event that another webhook matches too."""
     shop = Shop(cluster, "fails")
     drm = await shop.start(resources=["configured"])
 
-    await assert_unsent(drm.publish("orders", 1, event_id="e", timeout=3600), "which is failing")
+    for topic in ("orders", "news"):
+        await assert_unsent(drm.publish(topic, 1, event_id="e", timeout=3600), "which is failing. Fix, pause or remove")
     await assert_unsent(drm.publish("orders", 1, to="billing", timeout=3600), "which is failing")
-    assert (await drm.publish("news", 1)).matched == (await drm.publish("orders", 1, to="configured")).matched == 1
+    assert (await drm.publish("orders", 1, to="configured")).matched == 1
     shop.database = "works"
     await drm.refresh("hooks")
 
@@ -129,7 +132,7 @@ async def test_source_that_no_node_can_hold_counts_as_failed(cluster):
     source = Resource.from_dict(SOURCE.to_dict() | {"requires": {"region": "eu"}})
     drm = await Shop(cluster, "works").start(resources=["configured"], sources=[source])
 
-    assert (await drm.publish("news", 1)).matched == 1
+    await assert_unsent(drm.publish("news", 1, timeout=3600), "which is failing")
 
 
 @pytest.mark.parametrize(("before", "waits"), [("hangs", True), ("empty", False)])
@@ -254,12 +257,26 @@ def test_first_add_follows_the_labels(seed):
 @pytest.mark.parametrize("timeout", [0.5, 10])
 @with_cluster
 async def test_changes_succeed_while_the_protocol_stays_old(cluster, monkeypatch, timeout):
-    """As when a voter never joins."""
+    """As when a voter never joins. Any other `first_token` would delay the start."""
     monkeypatch.setattr(upgrade.UpgradeWait, "due", lambda *_: None)
     shop = Shop(cluster, "works")
-    drm = await shop.start(sources=[])
+    drm = await shop.start(sources=[], first_token=1)
 
     await drm.add(shop.webhook("added", "news"), timeout=timeout)
 
     assert (await drm.publish("news", 1, timeout=timeout)).matched == 1
     assert drm._node.engine.state.settings.protocol == 1
+
+
+@with_cluster
+async def test_event_waits_for_the_first_list_after_a_late_protocol(cluster, monkeypatch):
+    """As when a voter joins late. The sources must not be added under a protocol that can't record their lists."""
+    shop = Shop(cluster, "hangs")
+    with monkeypatch.context() as patch:
+        patch.setattr(upgrade.UpgradeWait, "due", lambda *_: None)
+        starting = asyncio.create_task(shop.start())
+        await asyncio.sleep(2 * PROTOCOL_TIMEOUT_S)
+        assert not starting.done()
+    drm = await starting
+
+    await assert_unsent(drm.publish("orders", 1, timeout=2), "first list of the source 'hooks'")
