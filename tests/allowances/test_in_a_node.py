@@ -374,7 +374,7 @@ async def test_bytes_of_a_stretched_queue(cluster, ending, monkeypatch):
     """The queue never gets empty, which would reset its count."""
     monkeypatch.setattr(hub, "STRETCHED_BYTES_MAX", 50_000)
     message = hub.PublishedMessage(b"news", b"", bytes(10_000))
-    queue = hub.ChannelSubscription((), 2)
+    queue = hub.ChannelSubscription((), 2, hub.QueuedBytes())
     for _ in range(2):
         queue.put(message)
     await queue.free_space(mock.Mock(awaits_turn=True))

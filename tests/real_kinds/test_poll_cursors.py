@@ -10,6 +10,7 @@ from aiohttp import web
 
 from pydrm import HttpPoll
 from pydrm.agent.handles.hold import Hold
+from pydrm.handlers.http_poll.position import following
 from tests.real_kinds.cluster import with_cluster
 
 pytestmark = pytest.mark.slow
@@ -56,7 +57,7 @@ class Feed:
 
     async def poll(self, drm, url, cursor="params", *, fields=None, **values):
         fields = {"url": url, "interval": 1, "decode": "json", "next_request": cursor, **(fields or {})}
-        await drm.add(HttpPoll("feed", on_change="ignore", values=values, **fields))
+        await drm.add(HttpPoll("feed", on_change="ignore", address_guard=False, values=values, **fields))
         await self.watch(fields["interval"])
 
     async def watch(self, interval=1):
@@ -113,18 +114,28 @@ async def test_changed_value_in_the_body_is_logged_once_although_the_poll_fails(
 
 
 @pytest.mark.parametrize(
-    "edit", [{"url": "http://{host}/?wait=25"}, {"method": "POST"}, {"body": "new"}, {"next_request": "link"}], ids=str
+    ("cursor", "edit", "is_kept"),
+    [
+        ("params", {"url": "http://{host}/?limit=200"}, True),
+        ("params", {"method": "POST"}, True),
+        ("params", {"body": "new"}, True),
+        ("params", {"next_request": "link"}, True),
+        ("link", {"method": "POST"}, True),
+        ("params", {"url": "http://{host}/bob?limit=100"}, False),
+        ("link", {"url": "http://{host}/?limit=200"}, False),
+    ],
+    ids=str,
 )
 @with_cluster
-async def test_edited_request_discards_the_cursor_with_one_warning(cluster, edit):
-    feed, fields = Feed(), {"url": "http://{host}/?wait=30", "method": "POST" if "body" in edit else "GET"}
+async def test_edited_request_keeps_the_cursor_unless_that_belongs_to_the_former_url(cluster, cursor, edit, is_kept):
+    feed, fields = Feed(), {"url": "http://{host}/?limit=100", "method": "POST" if "body" in edit else "GET"}
     drm, host = await cluster.start_node(feed.register), await cluster.serve_http(feed.respond)
 
     for number, one in enumerate([fields, fields | edit, fields | edit]):
-        await feed.poll(drm, "", fields=one, host=host, unused=number)
+        await feed.poll(drm, "", cursor, fields=one, host=host, unused=number)
 
-    assert feed.items == [1, 2, 3] * 2
-    assert [record.event_name for record in cluster.records] == ["poll.restarted"]
+    assert feed.items == [1, 2, 3] * (1 if is_kept else 2)
+    assert [one.event_name for one in cluster.records] == ["stream.position_kept" if is_kept else "poll.restarted"]
 
 
 @pytest.mark.parametrize("cursor", [None, "params"])
@@ -194,7 +205,7 @@ async def test_host_that_differs_between_nodes_works_after_each_move(cluster, cu
     feed, fields = Feed(), {"headers": {"Key": "{node}"}}
     fields["proxy"] = f"http://{await cluster.serve_http(feed.respond)}"
     monkeypatch.setenv("FEED_URL", "http://a.example/a")
-    _, drm = await cluster.start_pair(feed.register)
+    _, drm = await cluster.start_pair(feed.register, readable_variables=["FEED_URL"])
     await feed.poll(drm, start + "/{account}", cursor, fields=fields, account="ann")
     await drm.uncordon("b")
 
@@ -268,21 +279,42 @@ async def test_upgrade_logs_nothing_and_only_saves_a_cursor_once(cluster, cursor
     assert not cluster.records
 
 
-@pytest.mark.parametrize("status", [200, 400])
+@pytest.mark.parametrize(
+    ("result", "problem"),
+    [
+        ({"params": {"since": None}, "later": True}, ""),
+        ({"params": {"since": None, "limit": 5}, "later": True}, ""),
+        ({"params": {"since": None, "limit": 6}, "later": True}, "params has None"),
+        ({"params": {"since": None}}, "params has None"),
+        ({"params": {"since": [4, 5]}, "later": True}, "params has a list"),
+    ],
+    ids=str,
+)
 @with_cluster
-async def test_none_in_params_is_sent_as_null_with_one_warning(cluster, status):
-    feed, position = Feed(), {"params": {"parent": None}, "later": True}
-    feed.status = status
+async def test_none_or_a_list_in_params_does_not_replace_the_cursor(cluster, result, problem, caplog):
+    feed = Feed()
 
-    def register(drm):
-        feed.register(drm)
-        drm.on_message("none")(lambda response: position)
-        drm.on_request("resume")(lambda request: request.hold.resume_from(position))
+    async def cursor(response):
+        return {"params": {"since": 3, "limit": 5}, "later": True} if response.data["items"] else result
 
-    drm = await cluster.start_node(register)
-    fields = {"interval": 2} | ({"on_request": "resume"} if status == 400 else {})
-    await feed.poll(drm, f"http://{await cluster.serve_http(feed.respond)}/", "none", fields=fields)
+    drm = await cluster.start_node(lambda drm: (feed.register(drm), drm.on_message("cursor")(cursor)))
+    await feed.poll(drm, f"http://{await cluster.serve_http(feed.respond)}/", "cursor", fields={"interval": 4})
 
-    assert {path for _, path, _ in feed.asked} == {"/?parent=null"}
-    [warning] = cluster.logged("resource.remark")
-    assert 'None in params is sent as "null"' in warning
+    assert {path for _, path, _ in feed.asked} == {"/?since=3&limit=5"}
+    assert problem in caplog.text
+    assert bool(cluster.records) == bool(problem)
+
+
+@pytest.mark.parametrize(("params", "target"), [({}, ""), ({"limit": 5}, '["",{"limit":"5"}]')])
+def test_feed_without_a_first_cursor_may_return_none_for_it(params, target):
+    assert following({"params": {"since": None, **params}, "later": True}, "https://x.example/") == (
+        target,
+        True,
+        False,
+    )
+
+
+def test_object_in_params_is_sent_as_json():
+    follow = following({"params": {"key": {"id": 7}}}, "https://x.example/")
+
+    assert json.loads(follow.target) == ["", {"key": '{"id": 7}'}]

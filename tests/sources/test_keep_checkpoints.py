@@ -9,7 +9,7 @@ import pytest
 from pydrm import InvalidResource, Resource, Temporary
 from pydrm.core.commands.resources import RemoveResources
 from pydrm.handlers.fields.reader import FieldReader
-from pydrm.sources import sync
+from pydrm.sources import writer
 from pydrm.sources.options import SourceOptions
 from pydrm.testing.simulation import SimulatedCluster
 from pydrm.testing.simulation.listing import STABLE
@@ -26,7 +26,7 @@ def unlist(cluster: SimulatedCluster, *ids: str) -> None:
 @pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(
     ("fields", "later_s", "first_s"),
-    [({}, None, 3600), ({"keep_checkpoints": 90}, 90, 3600), ({"keep_checkpoints": "2h"}, 7200, 7200)],
+    [({}, 86400, 86400), ({"keep_checkpoints": 0}, None, 3600), ({"keep_checkpoints": 90}, 90, 3600)],
 )
 def test_duration_depends_on_the_field_and_on_the_first_fetch(fields: dict, later_s: int | None, first_s: int):
     *others, later, first = STABLE
@@ -61,7 +61,7 @@ def test_invalid_duration_is_rejected(value: object):
 
 @pytest.mark.parametrize(("protocol", "keep_s"), [(3, 0), (4, 3600)])
 def test_duration_is_only_proposed_from_protocol_4(protocol: int, keep_s: int, monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(sync, "protocol_active", lambda settings, needed: needed <= protocol)
+    monkeypatch.setattr(writer, "protocol_active", lambda settings, needed: needed <= protocol)
 
     async def scenario() -> None:
         _, reach, script, held = fed(entries("r1", "r2", "r3"), keep_checkpoints=3600)

@@ -19,6 +19,7 @@ from pydrm import Connect, HttpStream, InvalidResource, Reconnect, StreamEvent
 from pydrm.core.codec import decode_checkpoint
 from pydrm.core.state.records.assignments import Condition
 from pydrm.handlers.delivery.callbacks import Callbacks
+from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.http_stream.kind import HttpStreamKind
 from pydrm.system.clock import SystemClock
 from pydrm.testing.held import Held
@@ -134,19 +135,41 @@ async def test_a_clean_end_is_no_failure_and_the_stream_resumes_after_the_last_c
 
 @pytest.mark.parametrize("fields", [{}, {"checkpoint_field": "n"}])
 @in_loop
-async def test_a_failed_callback_does_not_advance_the_checkpoint(fields: dict[str, str]) -> None:
-    async def fail_if_even(event: StreamEvent) -> None:
-        if event.data["n"] % 2 == 0:
+async def test_failed_event_is_retried_before_the_checkpoint_advances(fields: dict[str, str]) -> None:
+    async def fail_once(event: StreamEvent) -> None:
+        if app.data == [{"n": 1}, {"n": 2}]:
             raise ValueError
 
-    events = b"".join(b'id: %d\ndata: {"n": %d}\n\n: a comment\n\n' % (n, n) for n in (1, 2, 3, 4))
+    events = b"".join(b'id: %d\ndata: {"n": %d}\n\n: a comment\n\n' % (n, n) for n in (1, 2, 3))
     async with serving(streams(b"retry: 100\n" + events, then="ends"), streams()) as app:
-        app.react = fail_if_even
+        app.react = fail_once
         app.hold("?after={checkpoint}", decode="json", checkpoint_start="0", **fields)
         await until(lambda: len(app.site.asked) == 2)
 
+    assert [data["n"] for data in app.data] == [1, 2, 2, 3]
     assert [asked.query for asked in app.site.asked] == ["after=0", "after=3"]
-    assert app.kind.counts.callback_failures == 2
+
+
+@pytest.mark.parametrize(
+    ("stream", "data", "discarded", "position"),
+    [
+        (b'data: {"n": 1}', ['{"n": 1}'], 0, None),
+        (b'data: {"n": 1', [], 1, None),
+        (b'id: 7\ndata: a\n\ndata: {"n": 1}\nid: 1', ["a"], 0, "7"),
+        (b'{"hello": 1}\n{"hello": 2}\n\ndata: a\n\n', ["a"], 2, None),
+    ],
+    ids=["whole", "cut off", "cut-off id", "bare JSON"],
+)
+@in_loop
+async def test_malformed_event_is_delivered_counted_or_requested_again(stream, data, discarded, position, monkeypatch):
+    counts = []
+    monkeypatch.setattr(Counts, "discarded", lambda self, hold, detail, count: counts.append(count))
+    async with serving(streams(b"retry: 100\n" + stream, then="ends"), streams()) as app:
+        app.hold()
+        await until(lambda: len(app.site.asked) == 2)
+
+    assert (app.data, sum(counts)) == (data, discarded)
+    assert app.sent("Last-Event-ID") == [None, position]
 
 
 @in_loop

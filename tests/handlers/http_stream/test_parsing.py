@@ -45,13 +45,15 @@ def by_the_standard(stream: bytes) -> tuple[list[tuple[str, str, str]], str, int
     return events, last_id, retry
 
 
-def parsed(parser: Parser, stream: bytes, cuts: Iterable[int] = ()) -> list[tuple[bytes | None, str, str]]:
+def parsed(
+    parser: Parser, stream: bytes, cuts: Iterable[int] = (), *, ends: bool = True
+) -> list[tuple[bytes | None, str, str]]:
     events = []
     for start, end in itertools.pairwise(sorted({0, len(stream), *(cut for cut in cuts if cut < len(stream))})):
         events += parser.feed(stream[start:end])
         if parser.too_large:
             return events
-    return events + parser.end(is_complete=True)
+    return events + parser.end(is_complete=True) if ends else events
 
 
 @pytest.mark.slow
@@ -60,7 +62,7 @@ def parsed(parser: Parser, stream: bytes, cuts: Iterable[int] = ()) -> list[tupl
 def test_events_are_parsed_as_the_standard_says_at_any_chunk_boundary(stream: bytes, cuts: set[int]) -> None:
     parser = SseParser(1000)
 
-    found = parsed(parser, stream, cuts)
+    found = parsed(parser, stream, cuts, ends=False)
 
     events = [(data.decode(errors="replace"), kind, id) for data, kind, id in found if data is not None]
     assert (events, found[-1][2] if found else "", parser.retry_ms) == by_the_standard(stream)
@@ -80,6 +82,27 @@ def test_the_size_limit_does_not_depend_on_the_chunks(
 
 def test_an_event_that_ends_with_cr_is_dispatched_without_waiting_for_more() -> None:
     assert SseParser(10, "3").feed(BOM + b"data:a\rdata\r\r") == [(b"a\n", "message", "3")]
+
+
+@pytest.mark.parametrize(
+    ("last_id", "rest", "is_complete", "data"),
+    [
+        ("", b"data: text", True, b"text"),
+        ("", b"data: text", False, None),
+        ("", b"data: 12", False, None),
+        ("", b"data: [1]\r", False, b"[1]"),
+        ("", b"data: [1]\nevent: pu", False, None),
+        ("7", b"id: 8\ndata: [1]", False, b"[1]"),
+        ("7", b"data: [1]", False, None),
+        ("7", b"data: [1]\nid: 8", False, None),
+    ],
+)
+def test_last_event_needs_no_blank_line_if_it_is_evidently_whole(last_id, rest, is_complete, data) -> None:
+    parser = SseParser(100, last_id)
+
+    found = parser.feed(rest) + parser.end(is_complete=is_complete)
+
+    assert ([event[0] for event in found], parser.is_cut_off) == ([data] if data else [], not data)
 
 
 def test_lines_skip_keepalives_and_the_last_needs_no_line_break() -> None:

@@ -83,7 +83,7 @@ def test_rejected_and_undecodable_entries_are_skipped_and_not_taken_for_trimmed(
             raise Permanent("no such order")
 
     async def scenario(server, writer, inbox):
-        await add(writer, 1, "not JSON", 2, 3, 4)
+        await add(writer, 1, '{"cut off', 2, 3, 4)
         held, _ = read(server, inbox, 10, store, decode="json")
         await until(lambda: 4 in inbox.numbers)
         await held.release()

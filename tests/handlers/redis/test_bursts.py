@@ -14,8 +14,12 @@ from tests.sources.build import manager
 from tests.waiting import until
 
 
-@pytest.mark.parametrize(("options", "expected"), [("", ["after"]), ("?client_name=ann", ["during", "after"])])
-def test_burst_spares_other_channels_only_on_its_own_connection(tmp_path: Path, options: str, expected: list[str]):
+@pytest.mark.parametrize(
+    ("connections", "options", "expected"),
+    [(4, "", ["during", "after"]), (1, "", ["after"]), (1, "?client_name=ann", ["during", "after"])],
+)
+def test_burst_spares_the_channels_of_other_connections(tmp_path: Path, monkeypatch, connections, options, expected):
+    monkeypatch.setattr("pydrm.handlers.redis.pubsub.CONNECTIONS_MAX", connections)
     drm, received = manager(), []
 
     @drm.on_message("bob")

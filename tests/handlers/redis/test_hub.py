@@ -12,7 +12,7 @@ import pytest
 
 from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.fields.reader import FieldReader
-from pydrm.handlers.redis.hub import ChannelSubscription, RedisHub
+from pydrm.handlers.redis.hub import ChannelSubscription, PublishedMessage, QueuedBytes, RedisHub
 from pydrm.handlers.redis.server import ConnectionLost, RedisAddress
 from tests.handlers.holds import attempts
 from tests.servers import redis_server
@@ -50,7 +50,7 @@ def hub(port: int, clock: HandClock) -> RedisHub:
 
 
 def news() -> ChannelSubscription:
-    return ChannelSubscription((("SUBSCRIBE", b"news"),), 10)
+    return ChannelSubscription((("SUBSCRIBE", b"news"),), 10, QueuedBytes())
 
 
 def test_pending_commands_are_not_expected_on_the_next_connection(tmp_path: Path) -> None:
@@ -100,3 +100,33 @@ def test_a_malformed_reply_ends_the_connection_at_once(garbage: bytes) -> None:
             await subject.close()
 
     asyncio.run(scenario())
+
+
+def fill(subscription: ChannelSubscription, count: int, size: int) -> None:
+    message = PublishedMessage(channel=b"c", pattern=b"", data=b"x" * size)
+    for _ in range(count):
+        subscription.put(message)
+
+
+@pytest.mark.parametrize(
+    ("queue", "size", "kept"), [(0, 10, 3000), (0, 4096 - 151, 2048), (0, 100_000, 1000), (1000, 10, 1000)]
+)
+def test_queue_grows_by_default_while_its_messages_are_small(queue: int, size: int, kept: int) -> None:
+    subscription = ChannelSubscription((), queue, QueuedBytes())
+
+    fill(subscription, 3000, size)
+
+    assert (subscription.queued, subscription.overrun) == (kept, 3000 - kept)
+
+
+def test_queues_of_a_node_share_their_growth_and_return_it() -> None:
+    shared = QueuedBytes()
+    *stalled, late = [ChannelSubscription((), 0, shared) for _ in range(9)]
+    for subscription in (*stalled, late):
+        fill(subscription, 2048, 4096 - 151)
+    assert ({one.queued for one in stalled}, late.queued) == ({2048}, 1000)
+
+    stalled[0].close()
+    fill(late, 500, 4096 - 151)
+
+    assert late.queued == 1500

@@ -33,6 +33,20 @@ def test_trimmed_unread_entries_are_counted_where_the_server_allows(info: Stream
     assert info.trimmed(mark) == trimmed
 
 
+@pytest.mark.parametrize(
+    ("since_ms", "now_ms", "mark"),
+    [
+        (9, 20, Mark("8-0", 0)),
+        (5, 20, Mark(NONE, 7)),
+        (11, 20, Mark("10-0", 10)),
+        (-(10**9), -(10**8), Mark("10-0", 10)),
+    ],
+    ids=["some entries", "all entries", "no entries", "ids in the future"],
+)
+def test_start_at_a_time(since_ms: int, now_ms: int, mark: Mark) -> None:
+    assert TEN.mark_at(since_ms, now_ms) == mark
+
+
 def test_ids_are_compared_as_numbers() -> None:
     info = StreamInfo(first="9-2", last="10-11", length=5, added=5)
 

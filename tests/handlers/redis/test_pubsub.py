@@ -83,14 +83,14 @@ def test_opens_once_subscribed_and_delivers_messages_with_the_token(tmp_path: Pa
     run_scenario(tmp_path, scenario)
 
 
-def test_resources_share_a_connection_and_get_only_their_own_messages(tmp_path: Path) -> None:
+def test_resources_share_four_connections_and_get_only_their_own_messages(tmp_path: Path) -> None:
     async def scenario(server: Server, publisher: Any, inbox: Inbox) -> None:
         many = [
             Held(inbox.kind, resource(server, f"r{number}", channels=["all", f"c{number}"]), token=number)
             for number in range(1, 101)
         ]
         await until(lambda: all(held.is_open for held in many))
-        assert await clients(publisher) == 1
+        assert await clients(publisher) == 4
 
         await publisher.publish("c7", "for one")
         await until(lambda: len(inbox.messages) == 1)
@@ -133,7 +133,7 @@ def test_server_kill_is_shown_and_all_resubscribe_after_the_restart(tmp_path: Pa
         await until(lambda: all(held.is_open for held in many))
         async with Redis(port=server.port) as again:
             assert await again.publish("c3", "back") == 1
-            assert await clients(again) == 1
+            assert await clients(again) == 4
         await until(lambda: inbox.heard == [("c3", b"back")])
         await asyncio.gather(*(held.release() for held in many))
 

@@ -39,7 +39,7 @@ def test_failover_skips_no_entry_of_the_new_primary(
             server.execute_command("ACL", "SETUSER", "app", "on", ">pw", "~*", "+@all", acl)
             server.xadd("orders", {"name": "before start"}, id=f"{now_ms - 1000}-0")
         async with drm:
-            await drm.add(RedisStream("s", url=url, streams="orders", on_message="record"))
+            await drm.add(RedisStream("s", url=url, streams="orders", start="$", on_message="record"))
             await until(lambda: state(drm, "s") == "open")
             new.xadd("orders", {"name": "hidden"}, id=f"{now_ms + 300_000}-0")
             old.xadd("orders", {"name": "stale"}, id=f"{now_ms + 600_000}-0")

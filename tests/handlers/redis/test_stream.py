@@ -22,6 +22,7 @@ from pydrm.handlers.redis.stream import Entry
 from pydrm.testing.held import Held
 from tests.handlers.redis.streams import Inbox, add, resource, run_scenario
 from tests.servers import Server, redis_cluster_node
+from tests.sources.build import manager
 from tests.waiting import until
 
 
@@ -285,7 +286,7 @@ def test_entry_is_redelivered_if_publishing_its_event_failed(tmp_path: Path) -> 
     run_scenario(tmp_path, scenario)
 
 
-def test_a_callback_that_raises_temporary_gets_the_same_entry_again(tmp_path: Path) -> None:
+def test_a_callback_that_fails_gets_the_same_entry_again(tmp_path: Path) -> None:
     async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         told: list[str] = []
 
@@ -293,8 +294,8 @@ def test_a_callback_that_raises_temporary_gets_the_same_entry_again(tmp_path: Pa
             told.append(entry.data["n"])
             if entry.data["n"] == "1" and told.count("1") < 3:
                 raise Temporary("the database is away", delay=0.05)
-            if entry.data["n"] == "2":
-                raise ValueError("never")
+            if entry.data["n"] == "2" and told.count("2") < 2:
+                raise ValueError("a bug")
 
         inbox.callbacks.register("picky", picky)
         held = Held(inbox.kind, resource(server, on_message="picky"))
@@ -303,8 +304,45 @@ def test_a_callback_that_raises_temporary_gets_the_same_entry_again(tmp_path: Pa
         await until(lambda: "3" in told)
         await held.release()
 
-        assert told == ["1", "1", "1", "2", "3"]
-        assert inbox.kind.counts.callback_failures == 1
+        assert told == ["1", "1", "1", "2", "2", "3"]
+
+    run_scenario(tmp_path, scenario)
+
+
+def test_plain_value_beside_json_is_text_and_broken_json_is_dropped(tmp_path: Path) -> None:
+    async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
+        for payload in (' {"total": ', '{"total": 7}'):
+            await writer.xadd("orders", {"type": "created", "payload": payload})
+        held = Held(inbox.kind, resource(server, start="0", decode="json"))
+        await until(lambda: inbox.entries)
+        await held.release()
+
+        assert [entry.data for entry in inbox.entries] == [{"type": "created", "payload": {"total": 7}}]
+        assert inbox.kind.counts.undecodable_messages == 1
+
+    run_scenario(tmp_path, scenario)
+
+
+def test_stream_is_read_from_when_it_was_added(tmp_path: Path) -> None:
+    """The holder connects only after the entry was written, and the older entry isn't replayed."""
+
+    async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
+        drm = manager()
+        drm.on_message("inbox")(inbox.receive)
+        is_written = asyncio.Event()
+
+        @drm.on_assigned
+        async def wait(hold: Any) -> None:
+            await is_written.wait()
+
+        await add(writer, 1, id=f"{int((time.time() - 600) * 1000)}-0")
+        async with drm:
+            await drm.add(resource(server))
+            await add(writer, 2)
+            is_written.set()
+            await until(lambda: inbox.entries)
+
+        assert inbox.numbers == [2]
 
     run_scenario(tmp_path, scenario)
 

@@ -11,6 +11,7 @@ from pydrm.handlers.fields.reader import FieldReader
 from pydrm.handlers.fields.route import Route
 from pydrm.handlers.redis.server import RedisAddress, Sentinels, url_warnings
 from tests.handlers.net.fields import read
+from tests.sources.build import manager
 
 
 def address(url: str, **fields: Any) -> RedisAddress:
@@ -67,10 +68,33 @@ def test_ignored_option_logs_a_warning_without_its_value(url: str, warning: str)
     assert "hunter2" not in found
 
 
+@pytest.mark.parametrize(
+    ("url", "problem"),
+    [
+        ("redis://h?db=hunter2", "must have a database number"),
+        ("redis://h?ssl_ca_certs=/hunter2", "would connect without TLS"),
+        ("redis://h?ssl_cert_reqs=required", "would connect without TLS"),
+        ("redis://h?ssl=True", "would connect without TLS"),
+    ],
+)
+def test_option_is_rejected_if_ignoring_it_would_read_other_data_or_skip_tls(url: str, problem: str) -> None:
+    with pytest.raises(InvalidResource, match=problem) as raised:
+        manager()._builder.definition(Resource("r", kind="redis_stream", url=url, streams="s"))
+
+    assert "hunter2" not in str(raised.value)
+
+
+@pytest.mark.parametrize("url", ["redis://h?db=&ssl=false&ssl_cert_reqs=none", "rediss://h?ssl=true&ssl_ca_certs=/a"])
+def test_harmless_option_is_accepted(url: str) -> None:
+    assert manager()._builder.definition(Resource("r", kind="redis_pubsub", url=url, channels="c")).id == "r"
+
+
+def test_a_value_cannot_add_an_option() -> None:
+    assert address("rediss://h?client_name={name}", name="a&ssl_certfile=/both.pem").route == Route(None, "", "", "")
+
+
 def test_an_entry_of_a_list_needs_allow_secrets_to_name_a_key_in_its_url() -> None:
     entry, keyed = {"id": "r", "kind": "redis_pubsub"}, {"url": "rediss://h?ssl_certfile=/both.pem"}
-    injected = read(entry | {"db": "0&ssl_certfile=/both.pem"}, defaults={"url": "rediss://h?db={db}"})
 
     assert "requires allow_secrets" in read(entry | keyed).rejected[0]
-    assert "requires allow_secrets" in injected.rejected[0]
     assert not read(entry, defaults=keyed).rejected

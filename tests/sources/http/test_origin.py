@@ -370,6 +370,7 @@ def test_list_can_be_fetched_with_post() -> None:
 
 
 @pytest.mark.costly
+@pytest.mark.usefixtures("readable_secrets")
 def test_headers_are_sent_and_secrets_are_read_on_the_holder(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -401,6 +402,7 @@ def test_headers_are_sent_and_secrets_are_read_on_the_holder(
     assert "s3cret" not in caplog.text
 
 
+@pytest.mark.usefixtures("readable_secrets")
 def test_secrets_in_a_path_or_echoed_by_the_server_are_redacted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FEED_KEY", "s3cret-in-env")
 
@@ -416,6 +418,7 @@ def test_secrets_in_a_path_or_echoed_by_the_server_are_redacted(monkeypatch: pyt
     run_scenario(scenario)
 
 
+@pytest.mark.usefixtures("readable_secrets")
 def test_missing_secret_is_named() -> None:
     async def scenario() -> None:
         with Nginx() as nginx:

@@ -33,7 +33,7 @@ def entries(path: str, content_type: str, body: bytes, fields: dict[str, Any]) -
     ("path", "content_type", "body", "fields"),
     [
         ("", "text/csv; charset=ISO-8859-1", CSV, {}),
-        ("", "text/csv; charset=windows-1252", b"id\n\xe9", {}),
+        ("", "text/csv", b"id\n\xe9", {"encoding": "windows-1252"}),
         ("", "text/tab-separated-values", CSV.decode().encode("utf-16"), {}),
         ("", "text/html", b"id\n\x82", {"format": "csv", "encoding": "cp850"}),
         ("", "application/x-ndjson", JSON[1:-1], {}),
@@ -106,11 +106,14 @@ def test_next_page_is_relative_to_the_redirect_target() -> None:
     asyncio.run(scenario())
 
 
-@pytest.mark.parametrize("label", ["ISO-8859-1", '"latin1"', "us-ascii"])
-def test_latin_1_label_means_windows_1252(label: str) -> None:
-    id = "O\u2019Brien"
+def test_list_that_is_not_utf_8_needs_an_encoding_whatever_its_label() -> None:
+    """Servers put this label on anything. As in browsers, the encoding of that name is windows-1252."""
+    id, label = "O\u2019Brien", "text/csv; charset=ISO-8859-1"
+    body = f"id\n{id}".encode("cp1252")
 
-    assert entries("", f"text/csv; charset={label}", f"id\n{id}".encode("cp1252"), {}) == [{"id": id}]
+    with pytest.raises(Temporary, match=r"line 2 is not UTF-8.*set `encoding`"):
+        entries("", label, body, {})
+    assert entries("", label, body, {"encoding": "ISO-8859-1"}) == [{"id": id}]
 
 
 @pytest.mark.parametrize(("body", "warns"), [(CSV, True), (b"id\n\xe9", False), (b"id\ne", False)])
