@@ -16,7 +16,7 @@ import logging
 import tempfile
 import time
 from collections.abc import Awaitable, Callable
-from datetime import datetime, timedelta
+from datetime import datetime, timedelta, timezone, tzinfo
 from pathlib import Path
 from zoneinfo import ZoneInfo
 
@@ -40,8 +40,7 @@ async def hold_nightly(hold: Hold, job: Job) -> None:
         timeout     the seconds that one attempt may take; an hour by default
     """
     every_s, at_s, timeout_s = (float(str(hold.resource.get(name, default))) for name, default in DEFAULTS.items())
-    zone = ZoneInfo(str(hold.resource.get("timezone", "UTC")))
-    # Arithmetic within one time zone uses its wall clock, so the hour stays the same in daylight saving time.
+    zone = clock_of(ZoneInfo(str(hold.resource.get("timezone", "UTC"))), every_s)
     first, period = datetime(1970, 1, 1, tzinfo=zone) + timedelta(seconds=at_s), timedelta(seconds=every_s)
     while True:
         last = hold.last_checkpoint or {
@@ -65,6 +64,16 @@ async def hold_nightly(hold: Hold, job: Job) -> None:
             delay_s = min(RETRY_S * 2 ** min(attempts, 6), every_s)
             raise Temporary(f"night {night} failed with {type(error).__name__}", delay=delay_s) from error
         await hold.checkpoint({"over": night, "begun": night})
+
+
+def clock_of(zone: ZoneInfo, every_s: float) -> tzinfo:
+    """Return the clock on which periods of *every_s* are counted."""
+    # Arithmetic within one time zone uses its wall clock, so the hour stays the same in daylight saving time.
+    if every_s > 3600:
+        return zone
+    # That clock skips and repeats an hour, so a frequent job would run twice in spring, and pause in autumn.
+    now = datetime.fromtimestamp(time.time(), zone)
+    return timezone((now.utcoffset() or timedelta()) - (now.dst() or timedelta()))
 
 
 async def main(nights: int, every_s: float) -> None:

@@ -332,3 +332,29 @@ def test_nightly_job_backs_off_and_keeps_its_local_time(world):
     world.clock.run(scenario())
 
     assert calls == [("30. 04:00:00", False), ("31. 04:00:00", False), ("31. 04:00:30", True), ("31. 04:01:30", True)]
+
+
+@pytest.mark.parametrize("every", [1800, 3600])
+@pytest.mark.parametrize("evening", ["2024-03-30T22:10Z", "2024-10-26T22:10Z"])
+def test_frequent_job_keeps_its_period_when_the_clocks_change(world, evening, every):
+    runs = []
+
+    class Hold:
+        node, last_checkpoint, ready = "a", None, staticmethod(lambda: None)
+        resource = Resource("report", kind="nightly", every=every, timezone="Europe/Berlin")
+
+        async def checkpoint(self, value):
+            self.last_checkpoint = value
+
+    async def job(night, node, again):
+        runs.append(round(time.time()))
+
+    async def scenario():
+        await asyncio.sleep(start_s - time.time())
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(nightly.hold_nightly(Hold(), job), 6 * 3600)
+
+    start_s = round(datetime.fromisoformat(evening).timestamp())
+    world.clock.run(scenario())
+
+    assert runs == [*range(start_s - 600 + every, start_s + 6 * 3600, every)]
