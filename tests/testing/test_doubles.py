@@ -1,7 +1,6 @@
 """The test doubles warn about exactly those calls that a node rejects."""
 
 import asyncio
-import warnings
 
 import pytest
 from aiohttp import web
@@ -56,7 +55,7 @@ async def respond(request):
     ],
 )
 @with_cluster
-async def test_message_warns_where_a_node_raises(cluster, kind, scheme, fields):
+async def test_message_raises_where_a_node_does(cluster, kind, scheme, fields):
     on_a_node = []
 
     async def try_all(message):
@@ -67,8 +66,7 @@ async def test_message_warns_where_a_node_raises(cluster, kind, scheme, fields):
     await drm.add(resource)
     await asyncio.sleep(2)
 
-    with warnings.catch_warnings(action="error", category=RuntimeWarning):
-        assert await rejected_calls(recorded_message("1", RecordedHold(resource))) == on_a_node[0]
+    assert await rejected_calls(recorded_message("1", RecordedHold(resource))) == on_a_node[0]
 
 
 def test_handler_can_publish_in_a_conformance_check():
