@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -194,28 +195,34 @@ def test_an_error_in_the_token_file_names_its_cause(tmp_path: Path, lines: list[
     assert "s3cret" not in str(rejected.value)
 
 
-def test_an_open_port_beyond_loopback_is_a_problem_of_a_ready_node(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    async def main() -> None:
-        async with ResourceManager(cluster="orders", node="a") as drm:
-            tokens = token_file(tmp_path, "s3cret")
-            for address, options, is_open in [
-                ("0.0.0.0:0", {}, True),
-                ("localhost:0", {}, False),
-                ("0.0.0.0:0", {"token_file": tokens}, False),
-                ("0.0.0.0:0", {"read_token_file": tokens}, False),
-                ("0.0.0.0:0", {"probes_only": True}, False),
-            ]:
-                server = AdminServer(drm, address, **options)
-                server.listen()
-                assert ("has no authentication" in drm.status()["problem"]) == is_open
-                assert (await drm.probes().answer("/readyz")).status == 200
-                await server.stop()
-                assert drm.status()["problem"] == ""
+@pytest.mark.parametrize("address", ["0.0.0.0:0", "[::]:0", "admin.invalid:0"])
+def test_a_port_beyond_loopback_is_not_opened_without_authentication(address: str) -> None:
+    server = AdminServer(FakeManager(), address)
 
-    asyncio.run(main())
-    assert caplog.text.count("has no authentication") == 1
+    with pytest.raises(ConfigurationError, match=r"set admin_token_file or admin_tls.*set probes_bind"):
+        server.listen()
+    assert server._socket is None
+
+
+def test_loopback_a_token_or_a_port_for_probes_passes_the_check(tmp_path: Path) -> None:
+    tokens = token_file(tmp_path, "s3cret")
+    allowed: list[tuple[str, dict[str, Any]]] = [
+        ("LOCALHOST:0", {}),
+        ("[::1]:0", {}),
+        ("0.0.0.0:0", {"token_file": tokens}),
+        ("0.0.0.0:0", {"read_token_file": tokens}),
+        ("0.0.0.0:0", {"probes_only": True}),
+    ]
+
+    assert [AdminServer(FakeManager(), address, **options).check() for address, options in allowed] == [None] * 5
+
+
+def test_an_app_with_an_open_port_can_be_imported_but_not_started() -> None:
+    """A migration job may import the app with the same configuration, but without the token."""
+    drm = ResourceManager.load(cluster="orders", node="a", admin="0.0.0.0:8001", insecure=True)
+
+    with pytest.raises(ConfigurationError, match="could change the cluster"):
+        asyncio.run(drm.run())
 
 
 def test_the_probes_port_serves_nothing_else() -> None:

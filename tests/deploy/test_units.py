@@ -38,11 +38,13 @@ def test_first_start_does_not_wait_for_the_other_machines(unit: str) -> None:
 
 
 @pytest.mark.parametrize("unit", UNITS)
-def test_header_creates_the_user_and_gives_it_the_key(unit: str) -> None:
+def test_header_creates_the_user_and_gives_it_the_key_and_the_token(unit: str) -> None:
     text = (SYSTEMD / f"{unit}.service").read_text()
 
     assert f"useradd --system {setting(unit, 'User')}\n" in text
-    assert f"chown {setting(unit, 'User')} {SETTINGS['tls_key']}\n" in text
+    private = f"{SETTINGS['tls_key']} {SETTINGS['admin_token_file']}"
+    assert f"chown {setting(unit, 'User')} {private}\n" in text
+    assert f"chmod 600 {private}\n" in text
 
 
 @pytest.mark.parametrize(("systemctl", "curl", "succeeds"), [(0, 0, True), (0, 7, False), (1, 0, False)])

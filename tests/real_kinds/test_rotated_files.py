@@ -31,7 +31,7 @@ async def serve(cluster):
 async def test_request_has_the_newest_value_that_is_not_empty(cluster, tmp_path, kind):
     (file := tmp_path / "token").write_text("first")
     (url, seen), headers = await serve(cluster), {"Authorization": f"{{file:{file}}}"}
-    drm = await cluster.start_node(lambda drm: None)
+    drm = await cluster.start_node(lambda drm: None, readable_directories=[tmp_path])
     await drm.add(
         HttpPoll("r", url=url, interval=20, headers=headers) if kind == "poll" else hook(url, headers=headers)
     )
@@ -62,7 +62,7 @@ async def test_rotation_keeps_the_schedule_and_the_cursor(cluster, tmp_path, int
     async def following(response):
         return {"params": {"after": response.data}, "later": True}
 
-    drm = await cluster.start_node(lambda drm: drm.on_message(following))
+    drm = await cluster.start_node(lambda drm: drm.on_message(following), readable_directories=[tmp_path])
     url = f"http://{await cluster.serve_http(respond)}/?key={{file:{file}}}"
     await drm.add(HttpPoll("r", url=url, interval=interval, decode="json", next_request="following"))
     await asyncio.sleep(8 * interval)
@@ -153,7 +153,10 @@ async def test_signing_key_is_rotated_through_two_files_without_a_rejection(clus
         verified.append({key for key, one in signatures.items() if one in request.headers["webhook-signature"]})
         return web.Response()
 
-    drm, url = await cluster.start_node(lambda drm: None), f"http://{await cluster.serve_http(respond)}/"
+    drm, url = (
+        await cluster.start_node(lambda drm: None, readable_directories=[tmp_path]),
+        f"http://{await cluster.serve_http(respond)}/",
+    )
     secrets = [f"{{file:{file}}}" for file in files]
     for keys in [(old, old), (new, old), (new, new)]:
         for file, key in zip(files, keys, strict=True):
@@ -181,7 +184,8 @@ async def test_rotation_does_not_repeat_the_response_at_the_position_of_a_hook(c
         return {"params": {"after": 1}, "later": True}
 
     drm = await cluster.start_node(
-        lambda drm: (drm.on_request(position), drm.on_message(store), drm.on_message(following))
+        lambda drm: (drm.on_request(position), drm.on_message(store), drm.on_message(following)),
+        readable_directories=[tmp_path],
     )
     await drm.add(
         HttpPoll(

@@ -209,8 +209,7 @@ async def test_hidden_reference_is_rejected_or_never_read(cluster, keys, uncheck
 @with_cluster
 async def test_stored_hidden_reference_fails_visibly_in_every_kind(cluster, keys, unchecked_reads, monkeypatch):
     monkeypatch.setattr(definitions, "_validated", lambda resource, *_: resource)
-    monkeypatch.setattr(definitions, "names_in", lambda url: [])
-    drm = await start(cluster)
+    drm = await start(cluster, **keys.limits)
 
     assert await connecting(cluster, drm, hidden(keys.forbidden), TEMPLATES) == set()
     assert sites_showing(drm, "the secret reference") == set(TEMPLATES)
@@ -229,7 +228,7 @@ async def test_stored_hidden_reference_stops_neither_its_nodes_nor_its_list(clus
         async def fetch_resources(self):
             return [HttpPoll(id, url=f"http://{address}/{id}?{query}", interval=10) for id, query in queries.items()]
 
-    start_node = partial(cluster.start_node, lambda drm: drm.source("polls", Polls))
+    start_node = partial(cluster.start_node, lambda drm: drm.source("polls", Polls), readable_variables=["FORBIDDEN"])
     peers = {"a": f"127.0.0.1:{cluster.cleanups.enter_context(Ports()).reserve()}"}
     drm = await start_node("a", bind=peers["a"], peers=peers)
     for name in "bc":
@@ -309,8 +308,9 @@ async def test_redis_key_is_checked_outside_the_context_of_its_handler(cluster, 
 
 
 @with_cluster
-async def test_manager_does_not_inherit_the_limits_of_the_handler_that_starts_it(cluster, keys):
-    other = await result_in_handler(cluster, lambda hold: start(cluster, "b"), **keys.limits)
+async def test_manager_does_not_inherit_the_limits_of_the_handler_that_starts_it(cluster, keys, tmp_path):
+    wider = {"readable_variables": ["FORBIDDEN"], "readable_directories": [tmp_path]}
+    other = await result_in_handler(cluster, lambda hold: start(cluster, "b", **wider), **keys.limits)
 
     assert await connecting(cluster, other, keys.forbidden, SITES[:1]) == set(SITES[:1])
 
@@ -330,7 +330,12 @@ def odd_reference(random, path):
 def is_seen(resource, *reference):
     """Return whether the policy checks *reference* in *resource*, and a list needs `allow_secrets` for it."""
     checked = []
-    SecretPolicy.problem(SimpleNamespace(reference_problem=lambda *one: checked.append(one)), resource)
+
+    class Recording(SecretPolicy, frozen=True):
+        def reference_problem(self, *one):
+            checked.append(one)
+
+    Recording(variables=[], directories=[]).problem(resource)
     return reference in checked and names_secret(resource.to_dict())
 
 
@@ -351,7 +356,8 @@ async def test_whatever_a_kind_reads_has_been_seen(cluster, kind, unchecked_read
     for name in ("KEY", "OTHER"):
         monkeypatch.setenv(name, KEY)
     (tmp_path / "key").write_text(KEY)
-    drm, address, random = await start(cluster), await serve_silently(cluster), Random(kind)
+    drm = await start(cluster, readable_variables=["KEY", "OTHER"], readable_directories=[tmp_path])
+    address, random = await serve_silently(cluster), Random(kind)
 
     for field in KINDS[kind][2]:
         for number, text in enumerate(dict.fromkeys(odd_reference(random, tmp_path / "key") for _ in range(60))):

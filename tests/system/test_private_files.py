@@ -11,6 +11,7 @@ import pytest
 
 from pydrm import Resource, ResourceManager
 from pydrm.admin import AdminServer
+from pydrm.agent.handles.secret_policy import SecretPolicy
 from pydrm.config import Config
 from pydrm.handlers.fields.secrets import SecretMissing, read_reference
 from pydrm.system.private_files import private_problem, protect, protect_data_dir
@@ -27,8 +28,7 @@ def written(path: Path, text: str = "content") -> Path:
 
 
 @pytest.mark.costly
-@pytest.mark.parametrize("is_limited", [False, True])
-def test_a_node_sends_none_of_its_own_files(tmp_path: Path, is_limited: bool) -> None:
+def test_a_node_sends_none_of_its_own_files(tmp_path: Path) -> None:
     """Not even if `readable_directories` allows them. The app's files in the same directories stay readable."""
     certificates = Certificates(tmp_path)
     certificates.make("a")
@@ -43,7 +43,7 @@ def test_a_node_sends_none_of_its_own_files(tmp_path: Path, is_limited: bool) ->
         tls_key=files.key,
         tls_ca=files.ca,
         admin_token_file=written(tmp_path / "tokens"),
-        readable_directories=[tmp_path] if is_limited else None,
+        readable_directories=[tmp_path],
     )
     private = [files.key, written(files.ca.with_name("ca.key")), tmp_path / "tokens", written(tmp_path / "other")]
 
@@ -68,6 +68,7 @@ def test_a_node_sends_none_of_its_own_files(tmp_path: Path, is_limited: bool) ->
     asyncio.run(main())
 
 
+@pytest.mark.usefixtures("readable_secrets")
 @pytest.mark.parametrize("name", ["key", "identity.json", f"snapshot-{7:020}-2", f"journal-{7:020}.new"])
 def test_links_to_private_files_are_rejected(tmp_path: Path, name: str) -> None:
     """The file may be created or replaced after the node has started."""
@@ -87,6 +88,13 @@ def test_links_to_private_files_are_rejected(tmp_path: Path, name: str) -> None:
     assert read_reference(f"file:{written(tmp_path / name)}") == "content"
 
 
+def test_file_source_cannot_read_a_private_file_without_any_setting(tmp_path: Path) -> None:
+    protect(tls_key=written(tmp_path / "key"))
+
+    assert NEVER in SecretPolicy().file_problem(tmp_path / "key")
+    assert SecretPolicy().file_problem(written(tmp_path / "list.json")) == ""
+
+
 def test_opened_file_is_checked_if_a_link_changes(tmp_path: Path) -> None:
     protect(tls_key=written(tmp_path / "key"))
 
@@ -95,6 +103,7 @@ def test_opened_file_is_checked_if_a_link_changes(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has /proc")
+@pytest.mark.usefixtures("readable_secrets")
 def test_environment_cannot_be_read_as_a_file(tmp_path: Path) -> None:
     (tmp_path / "link").symlink_to("/proc/self/environ")
     own = ("self", "thread-self", os.getpid(), "self/root/proc/self")

@@ -6,7 +6,7 @@ import pytest
 
 from pydrm.handlers.fields.hook_values import HookSecrets
 from pydrm.handlers.fields.secrets import Secrets
-from pydrm.text.credentials import SentSecrets, possible_secrets
+from pydrm.text.credentials import LaterSecrets, SentSecrets, keywords_in, possible_secrets
 
 FIRST, RENEWED = "first-4f1d8a6b93c07e25", "renewed-7c1e94b0d25a6f38"
 LOGIN = {"op": "hello", "at": FIRST}
@@ -107,3 +107,20 @@ def test_the_secrets_are_bounded_whatever_is_sent():
     for secrets in ([*sent(messages, messages)], possible_secrets([messages])):
         assert len(secrets) < 600
         assert sum(map(len, secrets)) < 200_000
+
+
+def test_signed_orders_of_the_app_do_not_displace_its_renewed_token():
+    later = LaterSecrets()
+    orders = [{"op": "order", "symbol": "btc-usd", "signature": f"signed-{number}"} for number in range(200)]
+
+    for message in map(json.dumps, [{"op": "renew", "token": RENEWED}, *orders]):
+        later.add(message, keywords_in(message))
+
+    assert set(later) == {RENEWED, "signed-198", "signed-199"}
+
+
+@pytest.mark.parametrize(
+    "message", ['{"op": "order"}', b"\xff ping", "token " + "x" * 40_000], ids=["plain", "binary", "huge"]
+)
+def test_ordinary_or_huge_message_is_not_kept(message):
+    assert not keywords_in(message)

@@ -132,9 +132,11 @@ def test_a_key_that_the_server_echoes_is_not_shown(
 
 
 def test_the_repr_of_a_resource_has_no_literal_secret() -> None:
-    shown = repr(Webhook("w", url="https://a.example/", topics=["t"], secret=f"whsec_{KEY}"))
+    headers = {"Authorization": KEY}
+    shown = repr(Webhook("w", url=f"https://a.example/{KEY}", topics=["t"], secret=f"whsec_{KEY}", headers=headers))
 
-    assert "https://a.example/" in shown
+    assert "id='w'" in shown
+    assert "'headers': ..." in shown
     assert not pieces_in(shown)
 
 

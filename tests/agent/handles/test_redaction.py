@@ -28,7 +28,7 @@ async def echo_key(request: web.Request) -> web.StreamResponse:
 
 
 def fail_once(on_error: Any, headers: dict[str, str], caplog: pytest.LogCaptureFixture) -> list[Exception]:
-    drm = ResourceManager(cluster="orders", node="a", lease_ttl=30)
+    drm = ResourceManager(cluster="orders", node="a", lease_ttl=30, readable_variables=["FEED_KEY"])
     raised: list[Exception] = []
 
     @drm.on_message(on_error=on_error)

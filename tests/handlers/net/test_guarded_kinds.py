@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import socket
 
 import pytest
 
-from pydrm import HttpPoll, HttpStream, InvalidResource, Resource, Websocket
+from pydrm import HttpPoll, HttpStream, InvalidResource, Resource, ResourceManager, Websocket
 from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.http_poll.kind import HttpPollKind
 from pydrm.handlers.http_stream.kind import HttpStreamKind
@@ -39,7 +40,7 @@ def resource(name, url, **fields):
 async def assert_blocked(kind, resource):
     held = Held(kind, resource)
     await until(lambda: held.handle.detail)
-    assert "is not a public address; see address_guard" in held.handle.detail
+    assert re.search("is not a public address; .*address_guard", held.handle.detail)
     await held.release()
 
 
@@ -58,32 +59,55 @@ def names(monkeypatch):
 
 @each_kind
 @pytest.mark.parametrize("value", [True, [], 0, "off", ["127.0.0.1", "no network"]])
-def test_true_or_invalid_value_allows_only_public_addresses(name, value):
+def test_true_or_invalid_stored_value_allows_only_public_addresses(name, value):
     async def scenario():
         async with site() as at:
-            await assert_blocked(kind_of(name), resource(name, at.url, values={"address_guard": value}))
+            stored = Resource.from_dict({**resource(name, at.url).to_dict(), "address_guard": value})
+            await assert_blocked(kind_of(name), stored)
             assert at.asked == []
 
     asyncio.run(scenario())
 
 
 @each_kind
-def test_invalid_value_is_rejected_as_an_argument_and_otherwise_explained(name):
-    typed, kind = resource(name, "http://127.0.0.1/", address_guard="off"), kind_of(name)
-    plain = Resource.from_dict(typed.to_dict())
-
-    with pytest.raises(InvalidResource, match="address_guard"):
-        kind.validate(typed)
-    kind.validate(plain)
-    assert kind.table.warning(plain).endswith("only public addresses are allowed")
+def test_invalid_value_is_rejected(name):
+    with pytest.raises(InvalidResource, match="must be true, false, or a list of networks"):
+        ResourceManager(cluster="c", node="a").validate(resource(name, "http://127.0.0.1/", address_guard="off"))
 
 
 @each_kind
 def test_url_that_uses_the_field_as_a_template_value_is_still_guarded(name):
     async def scenario():
         async with site() as at:
-            url = at.url + "{address_guard}"
-            await assert_blocked(kind_of(name), resource(name, url, values={"address_guard": "x"}))
+            plain = resource(name, at.url + "{address_guard}").to_dict()
+            await assert_blocked(kind_of(name), Resource.from_dict({**plain, "address_guard": "x"}))
+
+    asyncio.run(scenario())
+
+
+@each_kind
+@pytest.mark.parametrize("host", ["{shop}.test", "{shop}", "{field:shop}.test"])
+def test_host_that_begins_with_a_value_is_guarded_by_default(name, host, names):
+    async def scenario():
+        async with site() as at:
+            await assert_blocked(kind_of(name), resource(name, at.url.replace("127.0.0.1", host), values={"shop": "a"}))
+            assert at.asked == []
+
+    asyncio.run(scenario())
+
+
+@each_kind
+@pytest.mark.parametrize(
+    ("host", "guard"),
+    [("feed{n}", None), ("{node}.test", None), ("{n}.test", False), ("{n}.test", ["127.0.0.0/8"])],
+)
+def test_own_host_or_an_explicit_field_reaches_a_private_address(name, host, guard, names):
+    async def scenario():
+        async with site() as at:
+            url = at.url.replace("127.0.0.1", host)
+            held = Held(kind_of(name), resource(name, url, values={"n": 1}, address_guard=guard))
+            await until(lambda: at.asked)
+            await held.release()
 
     asyncio.run(scenario())
 

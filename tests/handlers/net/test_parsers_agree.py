@@ -29,7 +29,7 @@ from pydrm.handlers.http.response import HttpResponse, UnusableResponse
 from pydrm.handlers.http_poll.position import following, url_of
 from pydrm.handlers.net.urls import server_of
 from pydrm.handlers.websocket.endpoint import url_parts
-from pydrm.sources.destination import chosen_server
+from pydrm.sources.destination import check_entry
 from pydrm.sources.http.request import NoNextPage, next_url
 
 ROUNDS = 5000
@@ -115,10 +115,10 @@ def test_value_from_a_list_stays_within_the_domain_in_its_defaults(scheme):
         value = noise(random) + random.choice(["", "b.test"]) + noise(random)
 
         with contextlib.suppress(ValueError, InvalidResource, InvalidURI):
-            if not chosen_server(Resource("r", kind="k", v=value, **defaults), defaults, is_built_in=False):
-                _, host, port = destination(url.replace("{v}", value))
-                assert (host.split(".")[-2:], port) == (["a", "test"], 80), (url, value)
-                accepted += 1
+            check_entry(Resource("r", kind="k", v=value, **defaults), defaults)
+            _, host, port = destination(url.replace("{v}", value))
+            assert (host.split(".")[-2:], port) == (["a", "test"], 80), (url, value)
+            accepted += 1
 
     assert accepted > 100
 

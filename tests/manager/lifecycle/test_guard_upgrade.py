@@ -31,7 +31,7 @@ def test_guarded_resources_wait_for_the_upgrade(monkeypatch, tmp_path, caplog):
     async def scenario():
         async with site() as at:
 
-            def poll(id, guard=True):
+            def poll(id, guard=("127.0.0.1",)):
                 return HttpPoll(id, url=at.url, interval=60, address_guard=guard)
 
             path = tmp_path / "list.json"

@@ -9,6 +9,8 @@ import pytest
 from pydrm.handlers.fields.secrets import SecretMissing
 from pydrm.sources.http.secret import names_secret, revealed
 
+pytestmark = pytest.mark.usefixtures("readable_secrets")
+
 
 def test_secrets_are_read_from_the_environment_and_from_files(tmp_path: Path) -> None:
     """The line break with which an editor ends a file is no part of it."""
@@ -56,5 +58,5 @@ def test_anything_starting_like_a_reference_counts_as_one() -> None:
 
 
 def test_path_with_a_null_character_is_a_missing_secret() -> None:
-    with pytest.raises(SecretMissing, match="null character"):
+    with pytest.raises(SecretMissing, match=r"cannot be checked: .*null"):
         revealed("{file:/run/key\0}", {})
