@@ -165,7 +165,13 @@ def test_a_slow_expression_is_found(pattern: str, monkeypatch: pytest.MonkeyPatc
 
 
 def validate(fields: dict[str, Any]) -> None:
-    ResourceManager(cluster="c", node="a").validate(Resource("r", kind="websocket", **{"url": "ws://h/", **fields}))
+    manager = ResourceManager(cluster="c", node="a", readable_variables=["A"])
+    manager.validate(Resource("r", kind="websocket", **{"url": "ws://h/", **fields}))
+
+
+def reject(fields: dict[str, Any]) -> None:
+    with pytest.raises(InvalidResource):
+        validate(fields)
 
 
 LOOPS: dict[str, tuple[Callable[[Any], object], Callable[[int], Any]]] = {
@@ -173,6 +179,8 @@ LOOPS: dict[str, tuple[Callable[[Any], object], Callable[[int], Any]]] = {
     "a template": (lambda text: render(text, {"id": "r"}, in_url), lambda n: "{id}" * n),
     "a url": (as_sent, lambda n: "http://h/" + "../é%" * n),
     "references in a host": (validate, lambda n: {"url": "{env:A}" * (n // 2)}),
+    "values in a host": (reject, lambda n: {"url": "ws://" + "{a}." * (n // 2) + "h/", "a": "x"}),
+    "values in a query": (validate, lambda n: {"url": "ws://h/?" + "a={a}&" * (n // 2), "a": "&"}),
     "typos": (validate, lambda n: {f"max_age{chr(0x4E00 + i)}": 0 for i in range(n // 2)}),
     "links": (
         lambda text: next_link(text, "http://h/" + "a/" * len(text)),
@@ -253,18 +261,3 @@ def test_a_url_with_an_empty_address_is_malformed() -> None:
 def test_a_huge_number_is_an_invalid_setting(setting: dict[str, Any]) -> None:
     with pytest.raises(pydrm.ConfigurationError, match=next(iter(setting))):
         ResourceManager(cluster="c", node="a", **setting)
-
-
-def test_a_field_that_a_url_repeats_is_scanned_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    scanned = []
-
-    class Special(frozenset):
-        def isdisjoint(self, value: str) -> bool:
-            scanned.append(value)
-            return True
-
-    monkeypatch.setattr("pydrm.manager.definitions._SPECIAL_IN_URL", Special())
-
-    validate({"url": "ws://127.0.0.1:1/" + "{a}" * 50, "a": "x"})
-
-    assert scanned == ["x"]

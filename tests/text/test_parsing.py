@@ -12,18 +12,9 @@ import pytest
 from pydrm.handlers.delivery.decoding import decoded
 from pydrm.handlers.fields.secrets import read_reference
 from pydrm.sources.formats.reader import read_list
-from pydrm.text.parsing import as_utf8, duration_s, unquoted
+from pydrm.text.parsing import duration_s, unquoted
 
 ENCODINGS = ["utf-8", "utf-8-sig", "utf-16"]
-
-
-@pytest.mark.parametrize("encoding", ENCODINGS)
-def test_text_with_a_bom_is_decoded_accordingly(encoding: str) -> None:
-    assert as_utf8("größe".encode(encoding)) == "größe".encode()
-
-
-def test_partial_bom_is_left_unchanged() -> None:
-    assert as_utf8(b"\xff\xfe\x00") == b"\xff\xfe\x00"
 
 
 @pytest.mark.parametrize(
@@ -54,6 +45,13 @@ def test_bom_is_stripped_from_a_list_file(format: str, tmp_path: Path) -> None:
     content: dict[str, Any] = {"json": json.dumps({"data": []}), "toml": "data = []", "yaml": "data: []"}
 
     assert read_list(content[format].encode("utf-8-sig"), format, ["data"]).entries == []
+
+
+def test_error_names_the_bom_between_joined_files() -> None:
+    joined = b"".join(f'{{"id": "{id}"}}\n'.encode("utf-8-sig") for id in ("ann", "bob"))
+
+    with pytest.raises(ValueError, match="line 2 is not valid JSON: it has a byte order mark"):
+        read_list(joined, "jsonl", ["data"])
 
 
 @pytest.mark.parametrize(

@@ -38,6 +38,9 @@ _WORD = re.compile(r"[A-Za-z0-9_-]+")
 _ENDS_LOGIN = re.compile(r"[/?#\\]")
 _ENDS_NAME = re.compile(r"[/?#\\@:,\[]")
 
+# The check takes quadratic time in the number of values before the path. No real URL has this many.
+_VALUES_MAX = 32
+
 # Stands for a value that only the holder knows, such as a secret.
 _UNKNOWN = "unknown.invalid"
 
@@ -126,23 +129,23 @@ def _pieces(
 
 def _choosing(pieces: Sequence[_Piece]) -> list[str]:
     """Return the fields that choose the server. Raises ChangesServer."""
-    choosing, before, follows_value = [], "", False
+    choosing, before, count = [], "", 0
     for index, (text, field) in enumerate(pieces):
-        if _server(before) != before:
-            break
         if field:
+            if _server(before) != before:
+                break
             own_text = "".join(later.text for later in pieces[index:] if not later.field)
-            effect = _effect(before, text, _server(before + own_text)[len(before) :], follows_value)
-            if effect is _Effect.CHANGES:
+            effect = _effect(before, text, _server(before + own_text)[len(before) :], follows_value=count > 0)
+            count += 1
+            if effect is _Effect.CHANGES or count > _VALUES_MAX:
                 raise ChangesServer(field)
             if effect is _Effect.CHOOSES:
                 choosing.append(field)
-            follows_value = True
         before += text
     return choosing
 
 
-def _effect(before: str, value: str, after: str, follows_value: bool) -> _Effect:
+def _effect(before: str, value: str, after: str, *, follows_value: bool) -> _Effect:
     """
     Return what *value* does to the server.
 
@@ -152,9 +155,9 @@ def _effect(before: str, value: str, after: str, follows_value: bool) -> _Effect
         follows_value: Whether *before* contains another value.
     """
     if "://" in after:
-        return _unless(_ENDS_NAME.search(value))
+        return _changes_if(_ENDS_NAME.search(value))
     if "@" in after:
-        return _unless(_ENDS_LOGIN.search(value))
+        return _changes_if(_ENDS_LOGIN.search(value))
 
     # The parts of this host and port on either side of the value, and the value's own part.
     left = before.rpartition("://")[2].rpartition("@")[2].rpartition(",")[2]
@@ -170,21 +173,21 @@ def _effect(before: str, value: str, after: str, follows_value: bool) -> _Effect
     if not own:
         # The value begins the path. In "example.com{path}.json" that cuts nothing off, but in "{shop}.com" it does.
         is_host_complete = left[-1:].isalnum() and not follows_value
-        return _unless(value and after and not is_host_complete)
+        return _changes_if(value and after and not is_host_complete)
     if before == _UNKNOWN and _WORD.fullmatch(own):
         # The secret may or may not end with a "/".
         return _Effect.CHOOSES
     if not ends_host:
-        return _unless(_ENDS_NAME.search(value))
+        return _changes_if(_ENDS_NAME.search(value))
 
     # Letters could turn "example.co" into "example.com", and digits could change an address or a port.
     completes_name = left.endswith(("-", "_")) and _WORD.fullmatch(own)
     numbers_local_host = own.isdecimal() and _WORD.fullmatch(left)
-    return _unless(not completes_name and not numbers_local_host)
+    return _changes_if(not completes_name and not numbers_local_host)
 
 
-def _unless(changes: object) -> _Effect:
-    return _Effect.CHANGES if changes else _Effect.NONE
+def _changes_if(condition: object) -> _Effect:
+    return _Effect.CHANGES if condition else _Effect.NONE
 
 
 def _server(url: str) -> str:

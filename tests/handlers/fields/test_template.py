@@ -67,7 +67,7 @@ def test_field_named_token_makes_the_placeholder_ambiguous() -> None:
 def test_only_strings_in_json_are_templates() -> None:
     template = {"op": "subscribe", "{id}": ["{symbol}", 1, None, {"deep": "{token}"}]}
 
-    assert render_json(template, VALUES) == {"op": "subscribe", "{id}": ["BTC-USD", 1, None, {"deep": "7"}]}
+    assert render_json(template, VALUES) == '{"op":"subscribe","{id}":["BTC-USD",1,null,{"deep":"7"}]}'
 
 
 @pytest.mark.parametrize(("value", "encoded"), [("R&D", "R%26D"), ("a+b", "a%2Bb"), ("%41", "%2541"), (5, "5")])

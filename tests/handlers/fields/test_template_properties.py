@@ -56,7 +56,7 @@ def test_encoded_values_cannot_change_the_structure_of_a_url(id: str, sym: str):
 @given(st.integers(-(2**63), 2**63 - 1) | st.floats(allow_nan=False, allow_infinity=False))
 @settings(max_examples=30)
 def test_number_keeps_its_value_and_type(number: float):
-    assert repr(render_json({"n": ["{number:n}"]}, {"n": str(number)})) == repr({"n": [number]})
+    assert repr(json.loads(render_json({"n": ["{number:n}"]}, {"n": str(number)}))) == repr({"n": [number]})
 
 
 @given(st.lists(st.sampled_from(PIECES), max_size=4).map("".join), TEXT | st.sampled_from(["1e999", "01", "-2.5", 7]))
@@ -69,5 +69,5 @@ def test_any_template_gives_json_or_template_error(template: str, sym: str | int
     except TemplateError:
         assert "{" in template or "}" in template
     else:
-        assert json.loads(json.dumps(rendered, allow_nan=False)) == rendered
+        assert json.dumps(json.loads(rendered), allow_nan=False).startswith("[")
         assert all(name.removeprefix("number:") in values for name in names_in(template))

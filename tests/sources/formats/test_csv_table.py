@@ -73,8 +73,9 @@ def test_encoding(tmp_path: Path) -> None:
         assert read(tmp_path, text.encode(saved), "Windows-1252")[0]["id"] == "Müller €"
     with pytest.raises(Failed, match=r"line 2 is not UTF-8.* `encoding` .*--encoding"):
         read(tmp_path, text.encode("cp1252"))
-    with pytest.raises(Failed, match="line 2 is not valid ascii"):
-        read(tmp_path, text.encode(), "ascii")
+    assert read(tmp_path, text.encode(), "ascii")[0]["id"] == "Müller €"
+    with pytest.raises(Failed, match="line 2 is not UTF-8"):
+        read(tmp_path, text.encode("cp1252"), "ascii")
     for name in ("klingon", "zlib", "punycode"):
         with pytest.raises(InvalidResource, match="must be a text encoding"):
             manager().validate(FileSource("feed", path="/feeds.csv", encoding=name))

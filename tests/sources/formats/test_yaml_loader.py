@@ -56,7 +56,7 @@ def test_an_id_is_taken_as_written(id: str) -> None:
 
 
 def test_string_fields_stay_verbatim_and_others_parse_as_numbers_or_booleans() -> None:
-    made = read("- {id: r1, topic: NO, port: 0x10, market: NO, since: 2024-03-05, weight: 010, overlap: yes}")
+    made = read("- {id: r1, topic: NO, port: 0x10, market: NO, since: 2024-03-05, weight: 07, overlap: yes}")
 
     assert fields(made)["r1"] == {
         "id": "r1",
@@ -65,9 +65,34 @@ def test_string_fields_stay_verbatim_and_others_parse_as_numbers_or_booleans() -
         "port": 16,
         "market": False,
         "since": "2024-03-05",
-        "weight": 8,
+        "weight": 7,
         "overlap": True,
     }
+
+
+@pytest.mark.parametrize("code", ["0700", "00123", "12:30", "-010"])
+def test_number_with_a_leading_zero_or_a_colon_keeps_its_text_at_any_depth(code: str) -> None:
+    made = read(f"- {{id: r1, account: {code}, subscribe: {{symbols: [{code}, 700]}}}}")
+
+    assert (fields(made)["r1"]["account"], fields(made)["r1"]["subscribe"]) == (code, {"symbols": [code, 700]})
+
+
+def test_octal_number_is_rejected_where_a_number_is_needed() -> None:
+    [why] = read("- {id: r1, weight: 010}").rejected
+
+    assert "field 'weight': must be a whole number" in why and "'010'" in why
+
+
+def test_held_resource_keeps_the_number_that_a_code_was_read_as() -> None:
+    held = Resource("r1", kind="idle", account=448, symbols=[448])
+
+    made = read("- {id: r1, account: 0700, symbols: [0700]}", held)
+
+    assert fields(made)["r1"] == held.to_dict()
+    assert made.readings.kept == [
+        "account 0700 of 'r1' is held as 448",
+        "a number with a leading zero or a colon in symbols of 'r1' is held as another one",
+    ]
 
 
 def test_a_field_in_a_template_is_text() -> None:
@@ -81,7 +106,7 @@ def test_a_field_in_a_template_is_text() -> None:
 
 
 def test_field_invalid_under_any_parsing_is_rejected_as_parsed() -> None:
-    made = read("- {id: r1, port: 070000000, topic: 5}")
+    made = read("- {id: r1, port: 0xE00000, topic: 5}")
 
     assert made.rejected == ["resource 'r1', field 'port': must be a whole number from 1 to 65535, not 14680064"]
 
