@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.deploy.units import SYSTEMD, UNITS, deploy_command, install_commands
+from tests.deploy.units import SYSTEMD, UNITS, deploy_command, install_commands, token_command
 
 SETTINGS = tomllib.loads((SYSTEMD / "pydrm.toml").read_text())["pydrm"]
 
@@ -45,6 +45,7 @@ def test_header_creates_the_user_and_gives_it_the_key_and_the_token(unit: str) -
     private = f"{SETTINGS['tls_key']} {SETTINGS['admin_token_file']}"
     assert f"chown {setting(unit, 'User')} {private}\n" in text
     assert f"chmod 600 {private}\n" in text
+    assert token_command(unit) == f"export PYDRM_ADMIN_TOKEN_FILE={SETTINGS['admin_token_file']}\n"
 
 
 @pytest.mark.parametrize(("systemctl", "curl", "succeeds"), [(0, 0, True), (0, 7, False), (1, 0, False)])

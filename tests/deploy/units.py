@@ -6,7 +6,7 @@ import re
 
 from tests.deploy.printed import DEPLOY, header_commands
 
-__all__ = ["SYSTEMD", "UNITS", "deploy_command", "install_commands"]
+__all__ = ["SYSTEMD", "UNITS", "deploy_command", "install_commands", "token_command"]
 
 SYSTEMD = DEPLOY / "systemd"
 UNITS = ("orders-node", "orders-web")
@@ -27,6 +27,11 @@ def install_commands(unit: str) -> str:
 def deploy_command(unit: str) -> str:
     """Return the command that deploys one machine. If the header has none, return the one that a user would try."""
     return _printed(unit, "systemctl restart") or f"systemctl restart {unit}"
+
+
+def token_command(unit: str) -> str:
+    """Return the command that gives an operator's shell the admin token, or "" if the header has none."""
+    return _printed(unit, "export PYDRM_ADMIN_TOKEN_FILE") or ""
 
 
 def _printed(unit: str, containing: str) -> str | None:

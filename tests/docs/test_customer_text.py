@@ -55,7 +55,7 @@ async def texts_in(requests):
 async def test_guarded_websocket(cluster):
     urls, requests = await serve_customers(cluster)
     drm = await cluster.start_node(lambda drm: None)
-    code = code_of("secrets", "address_guard").replace("address_guard=True", f"address_guard={LOOPBACK}")
+    code = code_of("secrets", 'url="{link}"').replace("budget=", f"address_guard={LOOPBACK}, budget=")
 
     for id, url in urls.items():
         exec(code.replace("wss://customer.example/events", url).replace("customer-7", id), names := {})
@@ -83,7 +83,10 @@ async def test_source(cluster, page, word, allow_secrets, tmp_path):
         drm.on_message("events")(AsyncMock())
 
     drm = await cluster.start_node(register)
-    fields = {"config": {"path": str(tmp_path / "app.db")}, "defaults": {"kind": "websocket"}}
+    fields = {
+        "config": {"path": str(tmp_path / "app.db")},
+        "defaults": {"kind": "websocket", "address_guard": LOOPBACK},
+    }
     await drm.add(Resource("all", kind="source.customers", allow_secrets=allow_secrets, **fields))
 
     assert await texts_in(requests) == {id: text for id, text in ENTERED.items() if allow_secrets or "env" not in text}
@@ -113,7 +116,14 @@ async def test_url_cannot_turn_off_the_proxy(cluster):
 
     await drm.add(
         Webhook("hook", url=server + "/hook?{proxy}", topics="t", secret=SIGNING_KEY, allow=LOOPBACK, proxy=proxy),
-        HttpPoll("value", url="{link}", values={"link": server + "/value?{proxy}"}, interval=2, proxy=proxy),
+        HttpPoll(
+            "value",
+            url="{link}",
+            values={"link": server + "/value?{proxy}"},
+            interval=2,
+            proxy=proxy,
+            address_guard=LOOPBACK,
+        ),
         HttpPoll("doubled", url=server + "/doubled?{{proxy}}", interval=2, proxy=proxy),
     )
     await drm.publish("t", {})

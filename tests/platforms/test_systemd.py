@@ -19,7 +19,7 @@ import pytest
 
 from pydrm.testing.diary import Stay
 from tests.deploy.printed import CHECKOUT, DEPLOY, header_commands, manual_commands
-from tests.deploy.units import SYSTEMD, UNITS, deploy_command, install_commands
+from tests.deploy.units import SYSTEMD, UNITS, deploy_command, install_commands, token_command
 from tests.platforms.feeds import IDS, Feeds, eventually, with_feeds
 from tests.platforms.machines import NEXT_RELEASE, THIRD_PARTY, Host, Machine, Network, prepared_host
 
@@ -44,7 +44,17 @@ class Cluster:
             machine.write("/etc/orders/ca.pem", (certificates / "ca.pem").read_text())
             machine.write("/etc/orders/node.pem", (certificates / f"{machine.name}.pem").read_text())
             machine.write("/etc/orders/node.key", (certificates / f"{machine.name}.key").read_text(), mode="600")
+            if (token := certificates.parent / "admin.token").exists():
+                machine.write("/etc/orders/admin.token", token.read_text(), mode="600")
             machine.check(install_commands(self.unit))
+
+    def pydrm(self, machine: Machine, arguments: str, stdin: str = "") -> str:
+        """Run a command that must succeed, in a shell with the admin token."""
+        return machine.check(f"{token_command(self.unit)}pydrm {arguments}", stdin=stdin)
+
+    def has_lease(self, machine: Machine) -> bool:
+        status = machine.run(f"{token_command(self.unit)}pydrm status --json").stdout
+        return json.loads(status)["lease"]["valid"]
 
     def deploy(self, last_line: str = "") -> list[str]:
         """Deploy the app with an additional line until a machine fails. Return the machines that succeeded."""
@@ -66,7 +76,7 @@ class Cluster:
 
         def all_are_open() -> bool:
             stays[:] = [held[-1] for held in self.feeds.log().held().values()]
-            rows = json.loads(self.machines[0].check("pydrm resources --json"))
+            rows = json.loads(self.pydrm(self.machines[0], "resources --json"))
             reported = {(row["id"], row["token"]) for row in rows if row["state"] == "open"}
             return sum((stay.resource, stay.token) in reported for stay in stays) == len(IDS)
 
@@ -90,10 +100,6 @@ def is_ready(machine: Machine) -> bool:
     return machine.run("curl -fs -m 30 127.0.0.1:8001/readyz").returncode == 0
 
 
-def has_lease(machine: Machine) -> bool:
-    return json.loads(machine.run("pydrm status --json").stdout)["lease"]["valid"]
-
-
 @pytest.fixture(scope="module")
 def host() -> Iterator[Host]:
     with prepared_host() as host:
@@ -105,7 +111,7 @@ def certificates(host: Host) -> Path:
     """Without commands in pydrm.toml, a user adapts those of the manual."""
     general = manual_commands("security.md", "certs node a ")[0]
     adapted = re.sub("pydrm certs node a .*", "\n".join(f"pydrm certs node {name}" for name in NAMES), general)
-    [commands] = header_commands(SYSTEMD / "pydrm.toml") or [adapted]
+    commands = "".join(header_commands(SYSTEMD / "pydrm.toml")) or adapted
     path = f"{Path(sys.executable).parent}:{os.defpath}"
     subprocess.run(["sh", "-ec", commands], cwd=host.directory, env={"PATH": path}, check=True)
     return host.directory / "certs"
@@ -122,12 +128,18 @@ def cluster(request: pytest.FixtureRequest, host: Host, certificates: Path) -> I
 
 def test_first_start_on_one_machine_at_a_time(cluster: Cluster) -> None:
     for machine in cluster.machines:
-        status = json.loads(machine.check("pydrm status --json"))
+        status = json.loads(cluster.pydrm(machine, "status --json"))
 
         assert (status["cluster"], status["node"]) == ("orders", machine.name)
         if cluster.unit == "orders-web":
             eventually(lambda machine=machine: shown_holders(machine) == cluster.feeds.holders(), machine.journal)
     cluster.feeds.assert_one_holder()
+
+
+def test_admin_api_needs_the_token(cluster: Cluster) -> None:
+    run = cluster.machines[0].run("curl -sS -m 30 127.0.0.1:8001/v1/status")
+
+    assert "unauthorized" in run.stdout
 
 
 def shown_holders(machine: Machine) -> dict[str, str] | None:
@@ -140,7 +152,7 @@ def test_deploy_hands_every_feed_over(cluster: Cluster) -> None:
 
     assert cluster.deploy() == list(NAMES), cluster.journals()
 
-    assert has_lease(cluster.machines[-1])
+    assert cluster.has_lease(cluster.machines[-1])
     cluster.assert_handed_over(before)
 
 
@@ -157,7 +169,7 @@ def test_broken_release_ends_the_deploy_at_the_first_machine(cluster: Cluster) -
     alpha.write("/opt/orders/callbacks.py", (DEPLOY / "callbacks.py").read_text())
     alpha.check(deploy_command(cluster.unit))
 
-    assert has_lease(alpha)
+    assert cluster.has_lease(alpha)
     cluster.wait_until_healthy()
     cluster.feeds.assert_one_holder()
 
@@ -201,7 +213,7 @@ def test_upgrade_hands_every_feed_over(cluster: Cluster) -> None:
     for machine in cluster.machines:
         machine.check(commands)
 
-        assert has_lease(machine)
+        assert cluster.has_lease(machine)
         assert machine.check("pydrm --version").endswith("+next\n")
     cluster.assert_handed_over(before)
 
@@ -215,8 +227,8 @@ def test_journal_command_shows_only_problems(cluster: Cluster) -> None:
     def found() -> str:
         return "".join(machine.run(command).stdout for machine in cluster.machines)
 
-    alpha.check("pydrm add -", stdin='[{"id": "unreachable", "kind": "websocket", "url": "ws://127.0.0.1:1"}]')
+    cluster.pydrm(alpha, "add -", stdin='[{"id": "unreachable", "kind": "websocket", "url": "ws://127.0.0.1:1"}]')
 
     eventually(lambda: re.search("WARNING.*unreachable", found()), cluster.journals)
     assert "INFO" not in found()
-    alpha.check("pydrm remove unreachable")
+    cluster.pydrm(alpha, "remove unreachable")
