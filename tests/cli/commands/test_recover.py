@@ -42,15 +42,17 @@ def test_dry_run_without_the_flag(directory: Path, capsys: pytest.CaptureFixture
 
 
 def test_with_the_flag_it_prints_what_it_did_and_the_next_steps(
-    directory: Path, capsys: pytest.CaptureFixture[str]
+    directory: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("pydrm.system.clock.SystemClock.wall", lambda self: 1_800_000_000.0)
+
     assert main(["recover", "--force-new-cluster", str(directory)]) == Exit.OK
 
     identity = json.loads((directory / "identity.json").read_text())
     assert identity["cluster_id"] != LOST_ID
     assert capsys.readouterr().out.splitlines() == [
         "read        the beginning of the log, and 5 entries after it (1 not known to be committed)",
-        "wrote       a snapshot as of entry 7, with 3 resources; the next fencing token is 4294967306",
+        "wrote       a snapshot as of entry 7, with 3 resources; the next fencing token is 1800000000000000",
         f"cluster     {identity['cluster_id']}; before: {LOST_ID}",
         "voters      a; no longer voters: b, c",
         "",

@@ -1,17 +1,16 @@
-"""After `remove` and `add`, some calls don't find a resource until its former holder has closed it, and say so."""
+"""After `remove` and `add`, the former holder may still be closing. `pause` waits, and other calls say so."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import aiohttp
 import pytest
 
 from pydrm import Client, ClusterRefused, Resource, ResourceManager
-from pydrm.cli.exits import Exit
-from pydrm.cli.main import main
 from pydrm.testing.background import Background
 from tests.waiting import until, wait_until
 
@@ -54,10 +53,6 @@ def node():
         node.finish_closing()
 
 
-def skipped(caplog):
-    return [record.getMessage() for record in caplog.records if getattr(record, "event_name", "") == "resource.skipped"]
-
-
 def rejection(call, *arguments):
     with pytest.raises(ClusterRefused) as raised:
         call(*arguments)
@@ -90,25 +85,29 @@ def test_other_causes_keep_their_explanation(node):
     assert "there is no resource 'feed'" in rejection(client.move, "feed", "a")
 
 
-@pytest.mark.parametrize("verb", ["pause", "resume"])
-def test_pause_and_resume_warn_without_waiting(node, caplog, verb):
-    call = getattr(node.client, verb)
+def test_pause_waits_for_the_former_holder(node):
+    with ThreadPoolExecutor(1) as pool:
+        pausing = pool.submit(node.client.pause, "gone", "feed", "other")
+        wait_until(lambda: node.client.resource("other")["state"] == "paused")
+        assert not pausing.done()
 
-    assert call("gone") == []
-    assert call("gone", "feed", "other") == ["other"]
+        node.finish_closing()
 
-    wait_until(lambda: skipped(caplog))
-    assert skipped(caplog) == [f"{verb} had no effect: {CLOSING} resource=feed"]
+        assert pausing.result() == ["feed", "other"]
+    wait_until(lambda: node.client.resource("feed")["state"] == "paused")
 
 
-@pytest.mark.parametrize("verb", ["pause", "resume"])
-def test_command_line_and_http_route_explain_it_too(node, capsys, verb):
+def test_pause_that_times_out_names_the_former_holder(node):
     async def post():
-        async with aiohttp.request("POST", f"{node.url}/v1/resources/{verb}", json={"ids": ["feed"]}) as response:
+        url = f"{node.url}/v1/resources/pause?timeout=0.5"
+        async with aiohttp.request("POST", url, json={"ids": ["feed", "other"]}) as response:
             return response.status, await response.text()
 
     status, text = asyncio.run(post())
-    assert (status, CLOSING in text) == (404, True)
 
-    assert main([verb, "feed", "gone", "other", "--admin", node.url]) == Exit.CONFLICT
-    assert f"{CLOSING} (1 more not found); 1 was {verb}d" in " ".join(capsys.readouterr().err.split())
+    assert (status, CLOSING in text) == (404, True)
+    wait_until(lambda: node.client.resource("other")["state"] == "paused")
+
+
+def test_resume_does_not_wait_because_the_resource_is_not_paused(node):
+    assert node.client.resume("gone", "feed", "other") == ["feed", "other"]

@@ -8,6 +8,7 @@ import threading
 import pytest
 
 from pydrm import Hold, Resource, ResourceManager, Webhook
+from tests.matrix.third_party import SIGNING_KEY
 from tests.virtual_time import VirtualHost, VirtualTime
 
 
@@ -57,7 +58,9 @@ def test_hung_hook_is_cancelled_within_drain_timeout_and_the_node_resigns(caplog
 def test_deliveries_that_end_with_the_node_are_logged(tmp_path, caplog, has_directory, events, errors):
     async def program() -> None:
         async with ResourceManager(cluster="c", node="a", data_dir=tmp_path if has_directory else None) as drm:
-            await drm.add(Webhook("hook", url="http://127.0.0.1:9/", topics=["orders"], allow=["127.0.0.1"]))
+            await drm.add(
+                Webhook("hook", url="http://127.0.0.1:9/", topics=["orders"], secret=SIGNING_KEY, allow=["127.0.0.1"])
+            )
             await drm.pause("hook")
             for number in range(events):
                 await drm.publish("orders", number)
