@@ -46,7 +46,7 @@ def node_with_callbacks() -> ResourceManager:
     drm = ResourceManager(cluster="orders", node="a")
     attempts: list[str] = []
 
-    @drm.on_message
+    @drm.on_message(on_error="skip")
     async def fails(message: Message) -> None:
         raise ValueError
 

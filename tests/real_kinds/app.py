@@ -89,7 +89,7 @@ class App:
 def register(apps, drm):
     """Register the functions that the resources name. *apps* has the `App` of each resource by its id."""
     _register_both_forms(apps, lambda name: drm.on_message(name, on_error="retry"), App.callback)
-    _register_both_forms(apps, lambda name: drm.on_message(f"skip {name}"), App.callback)
+    _register_both_forms(apps, lambda name: drm.on_message(f"skip {name}", on_error="skip"), App.callback)
     _register_both_forms(apps, lambda name: drm.on_message(f"batch {name}", on_error="retry", batch=6), App.batch)
     _register_both_forms(apps, drm.on_request, App.hook)
     log_in = _register_both_forms(apps, drm.on_connect, App.hook)

@@ -1,4 +1,4 @@
-"""The warning about an `on_connect` hook that removes `{checkpoint}` from its request."""
+"""Feeds that record a checkpoint but don't send it. They are rejected, or count as live and cause a warning."""
 
 import asyncio
 import itertools
@@ -6,7 +6,10 @@ import itertools
 import pytest
 from aiohttp import web
 
-from pydrm import HttpStream, Websocket
+from pydrm import HttpStream, InvalidResource, Resource, Websocket
+from pydrm.handlers.fields.unused_position import is_never_sent
+from pydrm.handlers.websocket import kind as websocket_kind
+from tests.handlers.delivery.feed import Feed, JsonFeed
 from tests.real_kinds.cluster import with_cluster
 
 
@@ -49,7 +52,7 @@ async def without_query(connect):
 async def test_replaced_url_is_reported_once(cluster, kind):
     [warning] = await warnings_about(cluster, without_query, kind)
 
-    assert warning.startswith("on_connect 'hook' replaces the {checkpoint} in url, so the feed doesn't resume")
+    assert warning.startswith("the request of on_connect 'hook' seems to lack the checkpoint")
 
 
 @with_cluster
@@ -69,7 +72,7 @@ async def test_replaced_subscribe_is_reported(cluster):
 
     [warning] = await warnings_about(cluster, subscribe, query="", subscribe={"after": "{checkpoint}"})
 
-    assert "{checkpoint} in subscribe" in warning
+    assert "seems to lack the checkpoint" in warning
 
 
 async def keeps_url(connect):
@@ -125,5 +128,93 @@ async def test_stream_that_resumes_by_its_event_id_is_not_reported(cluster):
 
 
 @with_cluster
-async def test_definition_without_the_placeholder_is_not_reported(cluster):
-    assert await warnings_about(cluster, without_query, query="?live") == []
+async def test_hook_that_never_adds_the_position_is_reported(cluster):
+    assert len(await warnings_about(cluster, without_query, query="?live")) == 1
+
+
+@with_cluster
+async def test_feed_without_a_position_is_not_reported(cluster):
+    assert await warnings_about(cluster, without_query, query="?live", checkpoint_field=None) == []
+
+
+@pytest.mark.parametrize(("kind", "scheme"), [(Websocket, "ws"), (HttpStream, "http")])
+@with_cluster
+async def test_position_that_cannot_be_sent_is_rejected(cluster, kind, scheme):
+    drm = await cluster.start_node(lambda drm: None)
+
+    with pytest.raises(InvalidResource, match=r"'checkpoint_field': cannot resume.*\?after=\{checkpoint\}"):
+        await drm.add(kind("r", url=f"{scheme}://127.0.0.1:9/", decode="json", checkpoint_field="n"))
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"subscribe": {"after": "{number:checkpoint}"}},
+        {"subscribe": "after {checkpoint}"},
+        {"headers": {"X-After": "{checkpoint}"}},
+    ],
+    ids=str,
+)
+def test_position_may_be_in_any_part_of_the_request(fields):
+    feed = Websocket("r", url="ws://127.0.0.1:9/", decode="json", checkpoint_field="n", checkpoint_start="0", **fields)
+
+    assert not is_never_sent(feed)
+
+
+@pytest.mark.parametrize("cause", ["stored definition", "hook"])
+@with_cluster
+async def test_feed_that_sends_no_position_delivers_its_queue_and_counts_the_rest(cluster, monkeypatch, cause):
+    class Unsent(Feed):
+        def _register(self, drm):
+            super()._register(drm)
+            drm.on_connect("hook")(without_query)
+
+    feed = await Unsent(cluster, work_s=0.9).start(checkpoint_field="n", on_connect="hook")
+    await feed.send([b'{"n": 4711}'])
+    await asyncio.sleep(2)
+    fields = dict(feed.drm.get("r").fields)
+    if cause == "stored definition":
+        monkeypatch.setattr(websocket_kind, "check_position_can_be_sent", lambda resource: None)
+        del fields["on_connect"]
+        fields["url"] = fields["url"].partition("?")[0]
+    await feed.drm.add(Resource("r", kind="websocket", version=2, **fields))
+    await asyncio.sleep(2)
+    await feed.send(b'{"n": %d}' % n for n in range(10))
+
+    await feed.drm.stop()
+
+    assert (len(feed.handled), feed.dropped) == (1 + 7, 3)
+
+
+@pytest.mark.parametrize(("field", "warnings"), [("sequence", 1), ("n", 0)])
+@with_cluster
+async def test_field_that_no_message_has_is_reported_once(cluster, field, warnings):
+    feed = await JsonFeed(cluster, "websocket", lambda drm: drm.on_message("save")(ignore)).start(
+        on_message="save", checkpoint_field=field
+    )
+
+    await feed.send_json({"n": 1}, *[{"type": "heartbeat"}] * 50)
+
+    assert len([text for text in cluster.logged("checkpoint.unused") if repr(field) in text]) == warnings
+
+
+@with_cluster
+async def test_checkpoint_that_resume_from_overrides_is_reported(cluster):
+    def register(drm):
+        drm.on_message("save")(ignore)
+        drm.on_connect("hook")(from_database)
+
+    feed = await JsonFeed(cluster, "websocket", register).start(
+        on_message="save", on_connect="hook", checkpoint_field="n"
+    )
+    assert cluster.logged("checkpoint.unused") == []
+
+    await feed.drm.set_checkpoint("r", 41)
+    await asyncio.sleep(3)
+
+    [warning] = cluster.logged("checkpoint.unused")
+    assert "has no effect, because a hook replaces it with resume_from" in warning
+
+
+async def ignore(message):
+    pass

@@ -363,13 +363,13 @@ async def test_lease_is_checked_before_each_call(cluster, monkeypatch, error):
 @each_feed
 @with_cluster
 async def test_stop_delivers_batches_until_its_deadline_and_counts_the_rest(cluster, options):
-    feed = await start(cluster, size=4, **options)
-    feed.work_s = 0.4
-    await feed.burst(range(19))
+    feed = await start(cluster, size=4, queue=50, **options)
+    feed.work_s = 0.7
+    await feed.burst(range(43))
 
     await feed.drm.stop()
 
-    assert (feed.handled, feed.dropped) == ([*range(12)], 7)
+    assert (feed.handled, feed.dropped) == ([*range(36)], 7)
 
 
 @pytest.mark.sampled(every=11)

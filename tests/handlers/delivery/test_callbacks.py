@@ -23,7 +23,7 @@ def test_a_callback_is_found_by_its_name() -> None:
 
     callbacks.register("trades", on_trade)
 
-    assert callbacks.get("trades") is on_trade
+    assert callbacks.get("trades").function is on_trade
     assert callbacks.get("quotes") is None
     assert list(callbacks) == ["trades"]
 

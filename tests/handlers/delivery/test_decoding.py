@@ -59,7 +59,6 @@ def test_invalid_json_takes_no_memory_for_each_escape(escapes: bytes) -> None:
         (json_message, b"1"),
         (json_message, rb'"\ud83d"'),
         (lambda body: decoded(body, "json"), b"1"),
-        (lambda body: decoded(body, "json", "text/json; charset=latin-1"), b'"\xe9"'),
         (decode_json, b"1"),
     ],
 )

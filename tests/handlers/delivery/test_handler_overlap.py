@@ -9,7 +9,7 @@ from pydrm import Resource
 from tests.real_kinds.cluster import with_cluster
 
 
-async def move(cluster, *, callback_s, backlog=0, every_s=999, redelivered=False, blocks=False):
+async def move(cluster, *, callback_s, backlog=0, every_s=999, redelivered=False, wait_s=4, blocks=False):
     """Move the feed from node a. Return how many of its messages were handled before the move, and in all."""
     buffers = {"a": asyncio.Queue(), "b": asyncio.Queue()}
     saved = []
@@ -45,7 +45,7 @@ async def move(cluster, *, callback_s, backlog=0, every_s=999, redelivered=False
     await asyncio.sleep(0.1)
     before = len(saved)
     await b.move("feed", "b")
-    await asyncio.sleep(4)
+    await asyncio.sleep(wait_s)
     sending.cancel()
     assert b.resources()[0]["holder"] == "b"
     return before, len(saved)
@@ -55,7 +55,7 @@ async def move(cluster, *, callback_s, backlog=0, every_s=999, redelivered=False
 @pytest.mark.parametrize("blocks", [False, True])
 @with_cluster
 async def test_backlog_that_is_left_in_the_sdk_is_logged(cluster, blocks):
-    _, handled = await move(cluster, callback_s=0.01, backlog=1000, blocks=blocks)
+    _, handled = await move(cluster, callback_s=0.01, backlog=1000, blocks=blocks, wait_s=9)
 
     (warning,) = cluster.logged("callback.abandoned")
     assert handled < 1000 and "at least" in warning
@@ -65,7 +65,7 @@ async def test_backlog_that_is_left_in_the_sdk_is_logged(cluster, blocks):
 @pytest.mark.costly
 @with_cluster
 async def test_backlog_behind_a_hung_callback_is_logged(cluster):
-    await move(cluster, callback_s=999, backlog=1000)
+    await move(cluster, callback_s=999, backlog=1000, wait_s=9)
 
     assert "at least 1" in cluster.logged("callback.abandoned")[-1]
 

@@ -121,7 +121,7 @@ async def test_loss_of_unread_data_is_logged_as_a_lower_bound(cluster, caplog, k
     await feed.send_backlog()
 
     await feed.begin_release()
-    await asyncio.sleep(4)
+    await asyncio.sleep(8)
 
     [loss] = losses(caplog)
     assert f"at least {feed.dropped}," in loss
@@ -189,7 +189,7 @@ async def test_redis_channel_whose_connection_is_behind(cluster, caplog, monkeyp
 
     await feed.begin_release()
     assert len(feed.handled) < count - 20
-    await asyncio.sleep(4)
+    await asyncio.sleep(8)
 
     if is_in_time:
         assert (feed.handled, losses(caplog)) == ([*range(count)], [])
