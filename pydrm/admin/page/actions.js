@@ -1,9 +1,12 @@
 import { ask } from "./ask.js";
-import { element, part } from "./elements.js";
+import { confirm } from "./confirm.js";
+import { count } from "./format.js";
+
+const LEFT_MAX = 5;
 
 export const pause = ({ id }) => confirm({
   title: `Pause ${id}?`,
-  text: "Its holder closes it and drops its queued messages. It stays unassigned until it is resumed.",
+  text: "Its holder closes it, as in a handover. It stays unassigned until it is resumed.",
   verb: "Pause",
   reason: "optional",
   run: (reason) => ask("v1/resources/pause", { body: { ids: [id], reason } }),
@@ -52,6 +55,7 @@ export const drain = ({ node }) => confirm({
   text: "The node hands over all its resources and gets no new ones until it is uncordoned. It keeps running.",
   verb: "Drain",
   run: () => ask("v1/nodes/drain?timeout=2", { body: { name: node } }),
+  remark: async (response) => describeLeft(await response.json()),
 });
 
 export const uncordon = ({ node }) => confirm({
@@ -75,35 +79,11 @@ export const replay = ({ resource, event_id }) => confirm({
   run: () => ask("v1/webhooks/replay", { body: { resource, event_ids: [event_id] } }),
 });
 
-/** Ask for confirmation, then run the action. If it fails, keep the dialog open and show the error. */
-function confirm({ title, text, verb, reason, run }) {
-  const dialog = part("confirmation");
-  const input = reason && element("input", { id: "reason", maxlength: 200, required: reason === "required" });
-  const error = element("p", { class: "error", role: "alert" });
-  const button = element("button", { class: "main" }, verb);
-  const form = element(
-    "form",
-    {},
-    element("h2", { id: "confirmation-title" }, title),
-    element("p", {}, text),
-    reason ? element("label", { for: "reason" }, `Reason, visible to others (${reason})`) : null,
-    input || null,
-    error,
-    element("div", { class: "buttons" },
-      element("button", { type: "button", onclick: () => dialog.close() }, "Cancel"), button),
-  );
-  form.addEventListener("submit", async (event) => {
-    event.preventDefault();
-    button.disabled = true;
-    error.textContent = "";
-    try {
-      await run(input ? input.value.trim() : "");
-      dialog.close();
-    } catch (failure) {
-      error.textContent = failure.message;
-      button.disabled = false;
-    }
-  });
-  dialog.replaceChildren(form);
-  dialog.showModal();
+/** Say what a drain has left on its node, as `pydrm drain` does, or return "" if that is empty. */
+function describeLeft({ drained, left }) {
+  if (!left.length) return "";
+  const continues = left.some((row) => row.goes_on) ? "; the drain continues" : "";
+  const lines = left.slice(0, LEFT_MAX).map(({ id, why }) => `${id}: ${why}`);
+  if (left.length > LEFT_MAX) lines.push(`and ${count(left.length - LEFT_MAX)} more`);
+  return [`${drained} still holds ${count(left.length)} resource${left.length === 1 ? "" : "s"}${continues}:`, ...lines].join("\n");
 }

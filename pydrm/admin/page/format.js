@@ -2,7 +2,7 @@
 
 // As in pydrm/text/wording.py.
 export const UNKNOWN_CAUSE = "an error occurred";
-const DETAILS_HIDDEN = "[details hidden]";
+export const DETAILS_HIDDEN = "[details hidden]";
 
 export const NONE = "–";
 
@@ -29,10 +29,11 @@ export const ORIGINS = { app: "in the app", third_party: "at the third party" };
 
 /** Describe for how long and where a row of /v1/resources has been failing, or return "" if it isn't. */
 export function failure({ failing_since: since, origin, origin_since: originSince }) {
+  if (!origin) return "";
   // If the origin has changed, the present one accounts for only a part of the time.
   const times = [since, ORIGINS[origin] && originSince].filter(Boolean);
   const ages = new Set(times.map((time) => `for ${duration(Math.max(Date.now() / 1000 - time, 0))}`));
-  return origin ? ["failing", [...ages].join(", "), ORIGINS[origin]].filter(Boolean).join(" ") : "";
+  return ["failing", [...ages].join(", "), ORIGINS[origin]].filter(Boolean).join(" ");
 }
 
 /** Return the detail of a row, or its cause if there is none or a read-only token sees nothing of it. */

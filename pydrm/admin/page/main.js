@@ -1,5 +1,5 @@
 import { pollActivity } from "./activity.js";
-import { changeToken } from "./ask.js";
+import { hasToken, needsToken, signOut } from "./ask.js";
 import { showTraffic } from "./chart.js";
 import { element, part, setText } from "./elements.js";
 import { count, duration, ORIGINS, timeOfDay } from "./format.js";
@@ -22,15 +22,19 @@ const poller = pollActivity({
   },
 });
 
-part("change-token").addEventListener("click", changeToken);
+part("sign-out").hidden = !hasToken();
+part("sign-out").addEventListener("click", signOut);
 part("failing").addEventListener("click", () => resources.choose("failing"));
 
 watch({
   onUpdate(update) {
+    const isReadOnly = Boolean(update.read_only);
+    // The node's token files have changed, and the page still has what the former access allowed.
+    if (status && isReadOnly !== document.body.classList.contains("read-only")) return location.reload();
     lostAt = null;
     status = update.status;
-    part("access").hidden = !update.read_only;
-    document.body.classList.toggle("read-only", Boolean(update.read_only));
+    part("access").hidden = !isReadOnly;
+    document.body.classList.toggle("read-only", isReadOnly);
     if (update.budgets) showBudgets(update.budgets);
     if (update.failed) showFailed(update.failed);
     show();
@@ -49,7 +53,7 @@ function show() {
   setText(part("health-detail"), detail);
   if (!status) return;
   const isCurrent = status.has_majority && !lostAt;
-  const failing = isCurrent && status.failing?.total ? `${count(status.failing.total)} failing` : "";
+  const failing = isCurrent && status.failing.total ? `${count(status.failing.total)} failing` : "";
   document.title = [health === "healthy" ? "" : health, failing, status.cluster, "pydrm"].filter(Boolean).join(" · ");
   showFailing(failing);
   setText(part("cluster"), status.cluster);
@@ -66,6 +70,7 @@ function show() {
 
 /** Return the cluster's health and a short explanation. */
 function healthOf() {
+  if (needsToken()) return ["signed out", ""];
   if (lostAt) return ["disconnected", `${status ? `node ${status.node}` : "the node"} has not responded since ${timeOfDay(lostAt)}`];
   if (!status) return ["connecting", ""];
   if (!status.has_majority) {
@@ -74,12 +79,12 @@ function healthOf() {
       : ["not formed", "this node has not joined a cluster yet"];
   }
   if (!status.lease.valid) return ["no lease", `node ${status.node} holds nothing`];
-  const missing = Object.entries(status.unavailable_voters ?? {}).map(([name, state]) => `${name} is ${state}`);
+  const missing = Object.entries(status.unavailable_voters).map(([name, state]) => `${name} is ${state}`);
   const spare = status.tolerated_voter_failures;
   const margin = status.voters.length === 1 ? "single voter"
     : spare ? `tolerates ${spare} ${missing.length ? "more " : ""}voter failure${spare === 1 ? "" : "s"}`
     : status.health === "degraded" ? "no further voter may fail" : "";
-  return [status.health ?? "healthy", [missing.join(", "), margin].filter(Boolean).join("; ")];
+  return [status.health, [missing.join(", "), margin].filter(Boolean).join("; ")];
 }
 
 /** Show the failing resources beside the health, which only describes the nodes. */
@@ -141,7 +146,7 @@ const COUNTS = {
 
 function showCounts(isCurrent) {
   const { total, held, open, failing, parked } = status.resources;
-  const own = { failing: status.failing?.total ?? failing, parked: Math.max(parked - (status.failing?.quarantined ?? 0), 0) };
+  const own = { failing: status.failing.total, parked: Math.max(parked - status.failing.quarantined, 0) };
   // A node without a lease reports nothing as open.
   const counts = isCurrent ? { ...status.resources, ...own, opening: status.lease.valid ? held - open - failing : 0 } : { total };
   const list = part("counts");

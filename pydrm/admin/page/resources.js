@@ -117,7 +117,7 @@ export class Resources {
     this.#offer("state", [state]);
     part("state").value = state;
     this.#onFilter();
-    part("filters").scrollIntoView({ block: "nearest" });
+    this.grid.closest("section").scrollIntoView({ block: "nearest" });
   }
 
   #rowOf(id) {
@@ -175,7 +175,7 @@ export class Resources {
       return hasState(row)
         && (holder === ANY || (row.holder ?? NO_NODE) === holder)
         && (kind === ANY || row.kind === kind)
-        && (!text || id.toLowerCase().includes(text) || row.detail.toLowerCase().includes(text));
+        && (!text || [id, noteOf(row), row.cause].some((shown) => shown.toLowerCase().includes(text)));
     });
     const { key } = COLUMNS[this.#sort];
     this.#found = sorted(found, (id) => key(this.#rowOf(id), this.#figuresOf(id)), this.#isDescending);
@@ -288,6 +288,9 @@ export class Resources {
   }
 }
 
+/** Return the second line of a row. */
+const noteOf = (row) => [failure(row), errorOf(row)].filter(Boolean).join(": ");
+
 function newRow() {
   const cells = [...Object.keys(COLUMNS), "detail"].map((name) =>
     element("span", { role: "gridcell", dir: "auto", "data-column": name }));
@@ -302,8 +305,7 @@ function fillRow(target, number, row, figures, isActive) {
   for (const cell of target.children) {
     const name = cell.dataset.column;
     const column = COLUMNS[name];
-    const text = column ? (column.text ?? column.key)(row, figures) ?? NONE
-      : [failure(row), errorOf(row)].filter(Boolean).join(": ");
+    const text = column ? (column.text ?? column.key)(row, figures) ?? NONE : noteOf(row);
     if (cell.textContent === text) continue;
     cell.replaceChildren(name === "state" ? chip(text) : text);
     cell.classList.toggle("none", [NONE, "0", "unknown", "none yet"].includes(text) && name !== "id");

@@ -1,5 +1,5 @@
 import { cordon, drain, replay, resumeThirdParty, uncordon } from "./actions.js";
-import { chip, element, part } from "./elements.js";
+import { chip, element, part, update } from "./elements.js";
 import { count, rate } from "./format.js";
 
 const STATES = { alive: "up", draining: "stopping", left: "down", absent: "never joined" };
@@ -9,20 +9,24 @@ export function showNodes(status, rates, { isCurrent, isConnected }) {
   const most = Math.max(1, ...status.nodes.map((node) => node.held));
   const stateOf = ({ node, state }) => {
     // A lease outlives a crashed node, and never expires without quorum.
-    if (state === "alive" && status.unavailable_voters?.[node] === "unreachable") return "unreachable";
+    if (state === "alive" && status.unavailable_voters[node] === "unreachable") return "unreachable";
     return isCurrent || state !== "alive" || (isConnected && node === status.node) ? STATES[state] ?? state : "unknown";
   };
   const roleOf = ({ node, votes }) => (isCurrent && node === status.leader ? "leader" : votes ? "voter" : "non-voting");
-  fill("nodes", ["Node", "State", "Role", "Resources", "Msg/s", "Actions"], status.nodes.map((node) => [
+  const cordonOf = (node) => (node.cordon === "drained" && node.held ? "draining" : node.cordon);
+  const cellsOf = (node) => [
     element("span", {}, element("strong", {}, node.node), element("small", {}, node.detail)),
-    element("span", { class: "buttons" }, chip(stateOf(node)), node.cordon ? chip(node.cordon) : null),
+    element("span", { class: "buttons" }, chip(stateOf(node)), node.cordon ? chip(cordonOf(node)) : null),
     roleOf(node),
     element("span", { class: "load" },
       element("meter", { min: 0, max: most, value: node.held, "aria-label": `Load of ${node.node}` }), count(node.held)),
     rate(isCurrent ? rates[node.node] : null),
-    element("span", { class: "buttons" }, ...(node.cordon ? [["Uncordon", uncordon]] : [["Cordon", cordon], ["Drain", drain]])
-      .map(([verb, action]) => element("button", { "aria-label": `${verb} ${node.node}`, onclick: () => action(node) }, verb))),
-  ]), "No node has joined yet.");
+    element("span", { class: "buttons" },
+      node.cordon ? button("Uncordon", node.node, () => uncordon(node)) : button("Cordon", node.node, () => cordon(node)),
+      cordonOf(node) === "drained" ? null : button("Drain", node.node, () => drain(node))),
+  ];
+  const rows = status.nodes.map((node) => ({ key: node.node, cells: cellsOf(node) }));
+  fill("nodes", ["Node", "State", "Role", "Resources", "Msg/s", "Actions"], rows, "No node has joined yet.");
 }
 
 const LIMITS = {
@@ -34,8 +38,7 @@ const LIMITS = {
 };
 
 export function showBudgets(budgets) {
-  const heads = ["Group", "Limits", "Connected", "Cooldown", "Actions"];
-  fill("budgets", heads, budgets.map((budget) => [
+  const cellsOf = (budget) => [
     element("strong", {}, budget.group),
     Object.entries(LIMITS).filter(([name]) => budget[name] !== null)
       .map(([name, words]) => `${budget[name]} ${words}`).join(", ") || "none",
@@ -43,48 +46,46 @@ export function showBudgets(budgets) {
     budget.held_back
       ? element("span", { class: "warning" }, `for ${Math.ceil(budget.held_back.seconds)} s: ${budget.held_back.reason}`)
       : "none",
-    budget.held_back
-      ? element("button", { "aria-label": `Resume ${budget.group}`, onclick: () => resumeThirdParty(budget) }, "Resume")
-      : "",
-  ]), "No group has a limit or is in a cooldown.");
+    budget.held_back ? button("Resume", budget.group, () => resumeThirdParty(budget)) : null,
+  ];
+  const rows = budgets.map((budget) => ({ key: budget.group, cells: cellsOf(budget) }));
+  fill("budgets", ["Group", "Limits", "Connected", "Cooldown", "Actions"], rows, "No group has a limit or is in a cooldown.");
 }
 
 const FAILED_MAX = 100;
 
 export function showFailed(failed) {
-  const newest = failed.slice(-FAILED_MAX).reverse();
-  const heads = ["Webhook", "Event", "Topic", "Attempts", "Reason", "Actions"];
-  fill("failed", heads, newest.map((delivery) => [
+  const cellsOf = (delivery) => [
     element("strong", {}, delivery.resource),
     delivery.event_id,
     delivery.topic,
     String(delivery.attempts),
     delivery.reason,
-    element("button", { "aria-label": `Replay ${delivery.event_id}`, onclick: () => replay(delivery) }, "Replay"),
-  ]), "No failed deliveries.");
-  if (failed.length > FAILED_MAX) {
-    const rest = `Showing the latest ${FAILED_MAX} of ${count(failed.length)}. To list all: pydrm webhooks failed`;
-    part("failed").append(element("caption", {}, rest));
-  }
+    button("Replay", delivery.event_id, () => replay(delivery)),
+  ];
+  const rows = failed.slice(-FAILED_MAX).reverse()
+    .map((delivery) => ({ key: `${delivery.event_id} ${delivery.resource}`, cells: cellsOf(delivery) }));
+  const caption = failed.length > FAILED_MAX
+    ? `Showing the latest ${FAILED_MAX} of ${count(failed.length)}. To list all: pydrm webhooks failed` : "";
+  fill("failed", ["Webhook", "Event", "Topic", "Attempts", "Reason", "Actions"], rows, "No failed deliveries.", caption);
 }
 
-const keys = new Map();
+/** Show `rows` in a table. Each has a `key`, so that a focused button stays with its row, and its `cells`. */
+function fill(id, heads, rows, ifEmpty, caption = "") {
+  if (!rows.length) return update(part(id), element("tbody", {}, element("tr", {}, element("td", { class: "none" }, ifEmpty))));
+  update(
+    part(id),
+    caption ? element("caption", {}, caption) : null,
+    element("thead", {}, element("tr", {}, ...heads.map((head) => element("th", { scope: "col", "data-head": head }, head)))),
+    element("tbody", {}, ...rows.map(({ key, cells }) => element("tr", { "data-key": key },
+      // In a narrow window each cell shows its own column header.
+      ...cells.map((cell, column) => element("td", { "data-head": heads[column] }, cell))))),
+  );
+}
 
-/** Show rows in a table. Unchanged cells are left untouched, to preserve the focus. */
-function fill(id, heads, rows, ifEmpty = "") {
-  const table = part(id);
-  const body = rows.length
-    ? [
-        element("thead", {}, element("tr", {}, ...heads.map((head) => element("th", { scope: "col", "data-head": head }, head)))),
-        element("tbody", {}, ...rows.map((cells) => element("tr", {},
-          // In a narrow window each cell shows its own column header.
-          ...cells.map((cell, column) => element("td", { "data-head": heads[column] }, cell))))),
-      ]
-    : [element("tbody", {}, element("tr", {}, element("td", { class: "none" }, ifEmpty)))];
-  const [before, after] = [table, element("table", {}, ...body)].map((one) => [...one.querySelectorAll("td")]);
-  // A button belongs to its row, so cells are only reused if the rows are the same.
-  const key = JSON.stringify(rows.map((cells) => cells.slice(0, 2).map((cell) => cell.textContent ?? cell)));
-  if (keys.get(id) !== key || table.caption) table.replaceChildren(...body);
-  else before.forEach((cell, index) => cell.isEqualNode(after[index]) || cell.replaceWith(after[index]));
-  keys.set(id, key);
+function button(verb, subject, onclick) {
+  const made = element("button", { "aria-label": `${verb} ${subject}`, onclick }, verb);
+  // A new row may push the button away while it is pressed. With the capture, it still gets the click.
+  made.addEventListener("pointerdown", (event) => made.setPointerCapture(event.pointerId));
+  return made;
 }

@@ -1,0 +1,56 @@
+import { element, part, rememberFocus, setText } from "./elements.js";
+
+const dialog = part("confirmation");
+
+part("dismiss").addEventListener("click", () => (part("notice").hidden = true));
+
+/**
+ * Ask for confirmation, then call `run` with the reason, which is "required", "optional" or not asked for.
+ * The dialog stays open to show an error, or a text that `remark` returns for the response.
+ */
+export function confirm({ title, text, verb, reason, run, remark = () => "" }) {
+  const format = reason === "required" ? { required: true, pattern: ".*\\S.*", title: "Not only spaces" } : {};
+  const input = reason ? element("input", { id: "reason", maxlength: 200, ...format }) : null;
+  const progress = element("p", { class: "progress", role: "status" });
+  const problem = element("p", { class: "error", role: "alert" });
+  const cancel = element("button", { type: "button", onclick: closeConfirmation }, "Cancel");
+  const button = element("button", { class: "main" }, verb);
+  const form = element(
+    "form",
+    {},
+    element("h2", { id: "confirmation-title" }, title),
+    element("p", {}, text),
+    input && element("label", { for: "reason" }, `Reason, visible to others (${reason})`),
+    input,
+    progress,
+    problem,
+    element("div", { class: "buttons" }, cancel, button),
+  );
+  form.addEventListener("submit", async (event) => {
+    event.preventDefault();
+    setText(problem, "");
+    setText(progress, "Sent; waiting for the node. Closing this dialog does not cancel the request.");
+    setText(cancel, "Close");
+    cancel.focus();
+    button.disabled = true;
+    const outcome = await run(input?.value.trim() ?? "").then(remark).catch((error) => error.message);
+    // The operator may have closed this confirmation meanwhile, and opened another.
+    if (!dialog.open || !form.isConnected) return showNotice(title, outcome);
+    if (!outcome) return closeConfirmation();
+    setText(progress, "");
+    setText(problem, outcome);
+    button.disabled = false;
+  });
+  dialog.onclose = rememberFocus();
+  dialog.replaceChildren(form);
+  dialog.showModal();
+}
+
+export const closeConfirmation = () => dialog.close();
+
+/** Show the outcome of an action whose dialog has been closed, unless it has simply succeeded. */
+function showNotice(title, outcome) {
+  if (!outcome) return;
+  part("notice").hidden = false;
+  setText(part("notice-text"), `${title.replace(/\?$/, "")}: ${outcome}`);
+}
