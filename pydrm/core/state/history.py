@@ -52,7 +52,7 @@ class HistoryRow(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     Attributes:
         number: A cluster-wide sequence number.
-        at_ms: Milliseconds since the epoch, accurate to about half a second; 0 if no node had reported its time.
+        at_ms: Milliseconds since the epoch, as of the latest lease renewals; 0 if no node had reported its time.
         cause: The reason for the event.
         by: The node that joined, stopped, died or received the request; "" if there is none.
         node, token: The holder and its token; "" and 0 without one.

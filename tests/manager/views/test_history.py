@@ -9,7 +9,8 @@ import pytest
 from pydrm import ClusterRefused
 from pydrm.core.commands.budgets import SetBudget
 from pydrm.core.commands.handles import HandleReport, Report
-from pydrm.core.commands.resources import PauseResources
+from pydrm.core.commands.request import RequestId
+from pydrm.core.commands.resources import EndQuarantine, PauseResources, ResumeResources
 from pydrm.core.decide.budgets import cooldown_name
 from pydrm.core.protocol_history import Since
 from pydrm.core.state import history
@@ -176,3 +177,17 @@ def test_why_tells_queued_from_connecting_as_far_as_it_knows(has_started, becaus
     state = cluster("a", resources=["r"]).state
 
     assert why_of(state, "r", local=LocalFacts(has_started=has_started))["because"] == because
+
+
+def test_end_of_a_quarantine_is_told_from_a_resume():
+    machine = cluster("a", resources=["r1"])
+    machine.give_up("r1")
+    machine.settle()
+    machine.do(EndQuarantine("r1", machine.state.quarantined["r1"]))
+    machine.do(PauseResources(("r1",), ""))
+    machine.settle()
+    machine.do(ResumeResources(("r1",)), RequestId("a", 1, 1, 0))
+
+    texts = [entry["text"] for entry in history_of(machine.state, "r1") if entry["cause"] == "resumed"]
+
+    assert texts == ["assigned to a, because its quarantine ended", "assigned to a, because it was resumed via a"]

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from pydrm.core.codec import definition_of
 from pydrm.core.commands.handles import HandleRef, HandleReport, Report
-from pydrm.core.commands.nodes import Describe
+from pydrm.core.commands.nodes import Cordon, Describe
 from pydrm.core.commands.resources import AddResources, EndQuarantine, PauseResources
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.definitions import Definition
@@ -226,3 +226,14 @@ def test_resources_of_a_node_without_a_lease_are_not_open() -> None:
         assert resource_counts(built.state, fenced="b")["open"] == 0
         counts = resource_counts(built.state, fenced="a")
         assert (counts["held"], counts["open"], counts["failing"]) == (1, 0, 0)
+
+
+def test_node_is_only_called_drained_once_it_is_empty():
+    machine = timed_cluster(1, resources=1)
+    machine.do(Cordon("a", drains=True))
+    assert node_rows(machine.state, ["a"])[0]["detail"].startswith("not empty, and being drained")
+
+    machine.start("b")
+    machine.settle()
+
+    assert node_rows(machine.state, ["a"])[0]["detail"].startswith("drained")
