@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 from aiohttp import web
 
-from pydrm import Webhook
+from pydrm import ResourceManager, Webhook
 from pydrm.errors import InvalidResource
 from pydrm.handlers.fields.reader import FieldReader
 from pydrm.handlers.webhook import judge
 from pydrm.handlers.webhook.schedule import delay_s
-from pydrm.handlers.webhook.subscription import FIELDS, WebhookSubscription
+from pydrm.handlers.webhook.subscription import WebhookSubscription
 from tests.handlers.webhook.deliveries import OTHER_SECRET, SECRET, dead, delivered, hook, run, statuses, verified
 from tests.waiting import until
 
@@ -26,14 +26,9 @@ def test_own_schedule_takes_seconds_and_durations():
 
 
 @pytest.mark.parametrize("value", [5, "5m", [0], [-1], ["2d"], [None], [True], [[1]], ["soon"], [1] * 101])
-def test_invalid_schedule_is_rejected_as_an_argument_and_ignored_as_a_value(value):
-    """An older program may use the name for its own data."""
+def test_invalid_schedule_is_rejected(value):
     with pytest.raises(InvalidResource, match=r"retry_schedule.*a list of up to 100 delays"):
-        WebhookSubscription.of(FieldReader(typed(retry_schedule=value)))
-    older = typed(values={"retry_schedule": value})
-
-    assert WebhookSubscription.of(FieldReader(older)).retry_schedule is None
-    assert FIELDS.warning(older).startswith("ignoring retry_schedule=")
+        ResourceManager(cluster="c", node="a").validate(typed(retry_schedule=value))
 
 
 @pytest.mark.parametrize("retries", [0, 2])

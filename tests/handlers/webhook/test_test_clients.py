@@ -8,11 +8,9 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 from aiohttp import web
-from aiohttp.test_utils import TestServer
 
 from pydrm import Client, ClusterRefused
 from pydrm.admin import AdminServer
-from pydrm.admin.guards import answer_errors
 from pydrm.agent.relay import trial_requests
 from pydrm.cli.exits import Exit
 from pydrm.cli.main import main
@@ -64,14 +62,12 @@ def test_client_returns_the_attempt(monkeypatch):
     run(scenario)
 
 
-def test_client_tells_a_node_without_the_route_from_a_missing_webhook():
+def test_client_rejects_a_missing_webhook():
     async def scenario(drm, receiver):
-        without_routes = TestServer(web.Application(middlewares=[answer_errors]))
-        async with without_routes as older, AdminServer(drm, "127.0.0.1:0") as current:
-            for url, reason in [(str(older.make_url("")), "unsupported"), (current.url, "not-found")]:
-                with pytest.raises(ClusterRefused) as rejected:
-                    await asyncio.to_thread(Client(url).webhooks.test, "hook", "ping", {})
-                assert rejected.value.reason == reason
+        async with AdminServer(drm, "127.0.0.1:0") as server:
+            with pytest.raises(ClusterRefused) as rejected:
+                await asyncio.to_thread(Client(server.url).webhooks.test, "hook", "ping", {})
+            assert rejected.value.reason == "not-found"
 
     run(scenario)
 

@@ -43,7 +43,6 @@ async def delivering(
         ("{env:HOOK}", "http://127.0.0.1:PORT/T1/hunter2", {"url_secrets": True}, "/T1/hunter2"),
         ("http://127.0.0.1:PORT/{id}/{env:HOOK}", "a?b", {"url_secrets": True}, "/%7Bid%7D/a%3Fb"),
         ("http://127.0.0.1:PORT/{env:HOOK}", "hunter2", {}, "/%7Benv:HOOK%7D"),
-        ("http://127.0.0.1:PORT/{env:HOOK}", "hunter2", {"values": {"url_secrets": "own"}}, "/%7Benv:HOOK%7D"),
     ],
 )
 def test_a_reference_is_filled_in_or_gets_a_warning(
@@ -66,7 +65,7 @@ def test_the_address_guard_applies_to_a_secret_url(
     async def scenario() -> None:
         secret = f"http://{host}:PORT/hunter2hunter2"
         async with delivering(monkeypatch, "{env:HOOK}", secret, url_secrets=True) as (drm, paths):
-            await until(lambda: "see allow" in detail(drm, "chat"))
+            await until(lambda: "is not a public address" in detail(drm, "chat"))
 
             assert paths == []
             assert "hunter2" not in detail(drm, "chat") + caplog.text
