@@ -22,7 +22,7 @@ async def test_id_of_another_topic_raises_once(cluster):
     drm = await start(cluster)
     assert (await drm.publish("created", 1, event_id="7")).duplicate
 
-    with pytest.raises(ConfigurationError, match=r"event_id: '7' .* topic 'created', so nothing .* for 'updated'"):
+    with pytest.raises(ConfigurationError, match=r"event_id: '7' .* another topic, so nothing .* for 'updated'"):
         await drm.publish("updated", 1, event_id="7")
 
     assert (await drm.publish("updated", 1, event_id="7")).duplicate
