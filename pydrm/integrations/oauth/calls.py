@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from pydrm import ConfigurationError, HandlerError, Temporary
+from pydrm.integrations._errors import NoConnection
 
 # Set in a refresh's task from its request on. Shared threads may all be busy, and accept nothing during the exit.
 needs_own_thread = ContextVar("needs_own_thread", default=False)
@@ -43,7 +44,7 @@ def without_secrets(error: Exception, action: str, *tokens: str) -> Exception:
     Another library's message is dropped. It may quote a statement's values, a URL with the client's secret, or a token
     that we have never seen. An error that the app has raised for pydrm keeps its message, apart from *tokens*.
     """
-    if _is_database_timeout(error):
+    if isinstance(error, NoConnection):
         return Temporary(f"cannot {action}: {type(error).__name__}: {error}", origin="app")
     if not isinstance(error, HandlerError | ConfigurationError):
         return Temporary(f"cannot {action}: {_type_and_place(error)}", origin="app")
@@ -53,12 +54,6 @@ def without_secrets(error: Exception, action: str, *tokens: str) -> Exception:
             error.args = (str(error).replace(token, "{redacted}"),)
     error.__traceback__ = error.__cause__ = error.__context__ = None
     return error
-
-
-def _is_database_timeout(error: Exception) -> bool:
-    """Return whether `Database` has got no connection. Its message then says why, and quotes no secret."""
-    modules = [frame.f_globals.get("__name__") for frame, _ in traceback.walk_tb(error.__traceback__)]
-    return type(error).__name__ == "PoolTimeout" and modules[-1:] == ["pydrm.integrations.postgres.database"]
 
 
 def _type_and_place(error: BaseException) -> str:

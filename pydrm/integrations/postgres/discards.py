@@ -60,7 +60,7 @@ class Discards:
             self._has_warned_of_replay = True
             text = (
                 "the feed is still below the stored position %d, and %d messages were discarded; "
-                "if its sequence has restarted, delete the stream's row"
+                "if its sequence has restarted, give the resource a new id"
             )
             _log.warning(text, stored, self._replayed, extra={"event_name": "postgres.replaying", **log_context()})
 
