@@ -8,6 +8,7 @@ import asyncio
 import base64
 import contextlib
 import hashlib
+import json
 import secrets
 import sys
 import time
@@ -110,7 +111,9 @@ class Provider:
     def _issue_tokens(self, account):
         token, new = secrets.token_hex(), f"refresh-{account}-{secrets.token_hex()}"
         self._tokens[token] = account, time.monotonic() + self.lifetimes[account]
-        return web.json_response({"access_token": token, "expires_in": self.lifetimes[account], "refresh_token": new})
+        tokens = {"access_token": token, "expires_in": self.lifetimes[account], "refresh_token": new}
+        claims = base64.urlsafe_b64encode(json.dumps({"sub": f"u{account}"}).encode()).decode().rstrip("=")
+        return web.json_response(tokens | {"id_token": f"header.{claims}.signature"})
 
     async def _stream(self, request):
         account, expires_at = self._tokens.get(request.headers["Authorization"].removeprefix("Bearer "), (None, 0))

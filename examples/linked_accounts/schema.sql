@@ -13,6 +13,7 @@ create table links (
     refresh_token text not null,
     webhook_url text not null,
     webhook_secret text not null,
+    remote text not null, -- the provider's id for the account
     linked_with text, -- the grant's first refresh token
     version bigint not null default 1, -- incremented for each new grant
     access_token text not null default '',
@@ -23,10 +24,11 @@ create table links (
 -- Not in `links`, because an event that waits for a migration keeps this row locked,
 -- and would block the account's new tokens.
 create table streams (
-    id text primary key, -- the resource's id, 'link-ACCOUNT'
+    id text primary key, -- the resource's id, 'link-ACCOUNT:REMOTE'
     position bigint not null, -- the sequence number of the newest stored event
     fence bigint not null, -- the highest fencing token that has stored one
-    account bigint generated always as (substr(id, 6)::bigint) stored
+    account bigint generated always as
+        (split_part(substr(id, 6), ':', 1)::bigint) stored
         references links on delete cascade
 );
 

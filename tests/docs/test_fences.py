@@ -103,7 +103,7 @@ async def tokens_in_a_new_cluster(**settings):
 
 
 async def test_resource_can_be_added_again_even_in_a_new_cluster(save, admin):
-    *former, last = [token for _ in range(2) for token in await tokens_in_a_new_cluster(first_token="clock")]
+    *former, last = [token for _ in range(2) for token in await tokens_in_a_new_cluster()]
     for token in [*former, last]:
         await save(token, str(token))
 
@@ -113,8 +113,8 @@ async def test_resource_can_be_added_again_even_in_a_new_cluster(save, admin):
     assert admin.column(STATUS) == [str(last), ""]
 
 
-async def test_new_cluster_without_first_token_is_rejected_until_the_table_is_emptied(save, admin):
-    (_, old), (new, _) = await tokens_in_a_new_cluster(), await tokens_in_a_new_cluster()
+async def test_new_cluster_that_starts_at_one_is_rejected_until_the_table_is_emptied(save, admin):
+    (_, old), (new, _) = [await tokens_in_a_new_cluster(first_token=1) for _ in range(2)]
     await save(old, "old")
 
     with pytest.raises(Temporary, match="too old"):

@@ -17,7 +17,7 @@ from aiohttp import web
 
 from pydrm import Message, Permanent, Unavailable, Webhook, Websocket
 from tests.docs.pages import blocks
-from tests.docs.recipes import recipe
+from tests.docs.recipes import Server, recipe
 from tests.handlers.webhook.deliveries import SECRET, delivered, hook, run, verified
 from tests.handlers.webhook.receiver import Receiver
 from tests.waiting import until
@@ -31,6 +31,7 @@ async def run_block(containing, page, receiver):
         await result
 
 
+@pytest.mark.usefixtures("readable_secrets")
 def test_receiver_can_tell_an_order_from_a_refund(monkeypatch):
     monkeypatch.setenv("BILLING_SECRET", SECRET)
 
@@ -154,5 +155,23 @@ def test_fast_feed_loses_nothing(monkeypatch, fault):
 
             assert sorted(verified(one)["data"]["seq"] for one in receiver.received) == list(numbers)
             assert len(failed) == 1
+
+    asyncio.run(scenario())
+
+
+def test_fast_feed_sets_aside_a_message_that_is_too_large_to_forward():
+    large, set_aside = {"seq": 1, "text": "x" * 300_000}, AsyncMock()
+
+    async def scenario():
+        async with Receiver() as receiver, recipe("forward", Server(large, {"seq": 2}).answer) as page:
+            drm, page["set_aside"] = page["drm"], set_aside
+            await drm.add(hook(receiver, topics="trade"))
+            url = page["url"] + "/?after={checkpoint}"
+            await drm.add(Websocket("feed", url=url, decode="json", checkpoint_field="seq", on_message="forward"))
+            await until(lambda: drm.get_checkpoint("feed") == 2 and receiver.received)
+
+            assert [verified(one)["data"] for one in receiver.received] == [{"seq": 2}]
+            assert [call.args[0].data for call in set_aside.await_args_list] == [large]
+            assert drm.status()["messages"]["discarded_messages"] == 1
 
     asyncio.run(scenario())

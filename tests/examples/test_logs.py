@@ -53,7 +53,7 @@ def test_linked_accounts_runs_without_a_warning(tmp_path):
     async def try_to_link(http, provider):
         link = {"webhook_url": f"{provider.url}/receivers/1", "webhook_secret": "whsec_" + "0" * 32}
         try:
-            async with http.put("/links/1", json=link | {"refresh_token": "refresh-1"}):
+            async with http.put("/links/1", json=link | {"remote": "u1", "refresh_token": "refresh-1"}):
                 return True
         except aiohttp.ClientError:
             return False

@@ -151,7 +151,7 @@ async def every_token_is_refreshed(service: Service, times: int) -> None:
 
 async def restart_during_a_refresh(service: Service, name: str, account: int) -> None:
     """Stop a replica while it has spent the token of *account*, and the replacement is still on its way."""
-    replica, id = service.replicas[name], f"link-{account}"
+    replica, id = service.replicas[name], f"link-{account}:{account}"
     await asyncio.to_thread(service.client.move, id, name)
     await until(lambda: [service.client.resource(id)[key] for key in ("holder", "state")] == [name, "open"])
     service.control(f"hold/{account}")
@@ -170,7 +170,7 @@ async def reuse_a_token(service: Service, account: int) -> None:
     service.http.post(
         f"{service.issuer}/token", data={"grant_type": "refresh_token", "refresh_token": token}, auth=CLIENT
     )
-    await until(lambda: service.client.resource(f"link-{account}")["state"] == "failed")
+    await until(lambda: service.client.resource(f"link-{account}:{account}")["state"] == "failed")
 
 
 @pytest.mark.slow
@@ -194,7 +194,7 @@ def test_grants_survive_refreshes_and_a_deploy_and_a_revoked_one_is_linked_again
             await reuse_a_token(service, 1)
             record = service.control("emit")
             assert (record["errors"][0], record["revoked"]) == ("refresh token already used", 1)
-            assert service.client.resource("link-1")["cause"] == "please link your account again"
+            assert service.client.resource("link-1:1")["cause"] == "please link your account again"
             await asyncio.to_thread(service.link, 1, receivers)
             await every_event_arrives_once(service, receivers)
 
