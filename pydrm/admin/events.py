@@ -46,7 +46,6 @@ async def _failed(request: web.Request) -> web.Response:
     return answer([attrs.asdict(row) for row in failed])
 
 
-# Not a query parameter, which an older node would ignore.
 @ROUTES.get("/v1/webhooks/waiting")
 async def _waiting(request: web.Request) -> web.Response:
     failed = await request.app[MANAGER].webhooks.failed(request.query.get("resource"), waiting=True)

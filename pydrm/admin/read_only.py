@@ -48,7 +48,7 @@ _PATHS = {
 # The fields that may quote a failure.
 _TEXTS = ("because", "detail", "here", "reason", "text", "why")
 
-# Monitoring that was written for 0.2.0 may look for these. A reworded message only loses its hint.
+# These say what went wrong, and quote nothing. A reworded message only loses its hint.
 _PHRASE = re.compile(
     r"\b(?:(?:HTTP )?status [1-5]\d\d|cannot connect|cannot be (?:reached|fetched|read|parsed)|timed out|budget"
     r"|connection (?:lost|refused|reset)|certificate verify failed|is not set, or is empty|invalid JSON"
