@@ -6,12 +6,15 @@ import contextlib
 import math
 import os
 import signal
+import subprocess
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
 
+from pydrm.testing.node_process import PROGRAM
+from pydrm.testing.ports import Ports
 from pydrm.testing.witness import Witness
 from tests.acceptance.web_server import APP, KEPT, PATIENCE_S, PRELOADED, SERVERS, WORKERS, Server
 
@@ -21,8 +24,8 @@ PASSING = ["x0", "x1", "x2", "x3"]
 
 
 @contextlib.contextmanager
-def serving(directory: Path, command: Sequence[str], *, with_data_dir: bool) -> Iterator[Server]:
-    server = Server(directory, command, with_data_dir=with_data_dir)
+def serving(directory: Path, command: Sequence[str], *, with_data_dir: bool, **variables: str) -> Iterator[Server]:
+    server = Server(directory, command, with_data_dir=with_data_dir, **variables)
     try:
         yield server
     finally:
@@ -73,6 +76,32 @@ def test_all_web_workers_serve_calls_and_another_takes_over_the_node(
         assert server.stop() == 0
         assert witness.diary().held() == {}
         assert witness.diary().overlaps() == []
+
+
+@pytest.mark.parametrize("name", SERVERS)
+def test_queries_raise_at_once_in_all_workers_before_the_join_and_without_quorum(tmp_path: Path, name: str) -> None:
+    """A query that waited would stall all routes of its worker."""
+    with Ports() as ports:
+        address = f"127.0.0.1:{ports.reserve()}"
+        shared = {"PYDRM_CLUSTER": "orders", "PYDRM_PEERS": f"voter={address}", "PYDRM_LEASE_TTL": "3"}
+        own = {"PYDRM_NODE": "voter", "PYDRM_BIND": address, "PYDRM_DATA_DIR": str(tmp_path / "voter")}
+        with serving(tmp_path, SERVERS[name], with_data_dir=False, PYDRM_ROLE="worker", **shared) as server:
+            workers = server.workers()
+            for worker in workers:
+                server.wait_rejected(worker, "has not joined")
+
+            with subprocess.Popen([*PROGRAM, "run"], env=os.environ | shared | own) as voter:
+                try:
+                    for worker in workers:
+                        server.ask(worker, "start")
+                    server.ask(workers[0], "add", {"id": KEPT[0], "kind": "noted", "closed": str(tmp_path / "closed")})
+                    for worker in workers:
+                        server.wait_resources(worker, KEPT[:1])
+                finally:
+                    voter.kill()
+
+            for worker in workers:
+                server.wait_rejected(worker, "has had no quorum")
 
 
 @pytest.mark.parametrize("name", SERVERS)

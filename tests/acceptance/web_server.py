@@ -33,7 +33,7 @@ T = TypeVar("T")
 class Server:
     """A web server with several workers, each of which can be asked by its process id."""
 
-    def __init__(self, directory: Path, command: Sequence[str], *, with_data_dir: bool) -> None:
+    def __init__(self, directory: Path, command: Sequence[str], *, with_data_dir: bool, **variables: str) -> None:
         self._sockets = directory / "w"
         self._sockets.mkdir()
         environment = {"WORKERS": str(self._sockets), "PYTHONPATH": str(ROOT), "TMPDIR": str(directory)}
@@ -43,7 +43,7 @@ class Server:
         with self.log.open("wb") as log:
             self._process = subprocess.Popen(
                 [sys.executable, "-m", *command],
-                env=os.environ | environment,
+                env=os.environ | environment | variables,
                 stdout=log,
                 stderr=log,
                 start_new_session=True,
@@ -51,13 +51,17 @@ class Server:
 
     def ask(self, worker: int, method: str, *arguments: object) -> Any:
         """Have *worker* call a method of its manager; return the result."""
+        response = self.attempt(worker, method, *arguments)
+        assert "error" not in response, f"{method}{arguments}: {response['error']}\n{self.log.read_text()[-3000:]}"
+        return response["result"]
+
+    def attempt(self, worker: int, method: str, *arguments: object) -> dict[str, Any]:
+        """Like `ask`, but return the "result", or the "error" and how many "waits" have blocked the worker's loop."""
         with socket.socket(socket.AF_UNIX) as connection:
             connection.settimeout(PATIENCE_S)
             connection.connect(str(self._sockets / str(worker)))
             connection.sendall(json.dumps([method, arguments]).encode() + b"\n")
-            response = json.loads(b"".join(iter(lambda: connection.recv(65536), b"")))
-        assert "error" not in response, f"{method}{arguments}: {response['error']}\n{self.log.read_text()[-3000:]}"
-        return response["result"]
+            return json.loads(b"".join(iter(lambda: connection.recv(65536), b"")))
 
     def workers(self) -> list[int]:
         """Return the workers that run, as soon as there are enough."""
@@ -74,6 +78,16 @@ class Server:
     def wait_resources(self, worker: int, wanted: list[str]) -> None:
         """Return when *worker* has the resources *wanted*. Those that were removed are listed until they are closed."""
         self._wait(lambda: [row["id"] for row in self.ask(worker, "resources")] == wanted or None)
+
+    def wait_rejected(self, worker: int, why: str) -> None:
+        """Return when a query in *worker* raises Unavailable without waiting, and says *why*. None may be empty."""
+
+        def look() -> bool | None:
+            response = self.attempt(worker, "resources")
+            assert response.get("result") or response["is_unavailable"], response
+            return (why in response.get("error", "") and response["waits"] == 0) or None
+
+        self._wait(look)
 
     def wait_told(self) -> list[int]:
         """Wait until `drm.watch()` has yielded the whole history in all workers, and return it."""

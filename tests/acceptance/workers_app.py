@@ -12,18 +12,24 @@ import contextlib
 import inspect
 import json
 import os
+import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 from starlette.applications import Starlette
 
-from pydrm import Hold, Resource, ResourceManager
+from pydrm import Hold, Resource, ResourceManager, Unavailable
+from pydrm.manager import dispatch
 
 drm = ResourceManager.load(cluster="orders", node="a", close_timeout=0.5)
 
 # The numbers of the entries of the history that this worker was told, for the test that calls `watched`.
 watched: list[int] = []
+
+# Counts the sleeps of queries.
+dispatch.time = mock.Mock(wraps=time)
 
 
 @drm.handler("noted")
@@ -47,6 +53,7 @@ async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> 
         writer.close()
         return
     name, arguments = json.loads(asked)
+    dispatch.time.reset_mock()
     try:
         if name == "add":
             arguments = map(Resource.from_dict, arguments)
@@ -54,7 +61,8 @@ async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> 
         result = await result if inspect.isawaitable(result) else result
         said = {"result": result}
     except Exception as error:  # noqa: BLE001 (the test sees it)
-        said = {"error": repr(error)}
+        said = {"error": repr(error), "is_unavailable": isinstance(error, Unavailable)}
+        said["waits"] = dispatch.time.sleep.call_count
     writer.write(json.dumps(said, default=str).encode())
     writer.close()
 
