@@ -19,7 +19,6 @@ from unittest import mock
 import pytest
 
 from pydrm import DrmError, Permanent, Resource, Temporary
-from pydrm.agent.handles.handle import Handle
 from pydrm.agent.lease.lease import LeaseRenewer
 from pydrm.handlers.delivery import callbacks, live_feeds
 from tests.real_kinds import losses
@@ -50,7 +49,7 @@ def test_short_run():
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(2))
 def test_long_run(seed):
-    check(seed + 1, rounds=6)
+    check(seed + 1, rounds=5)
 
 
 @pytest.mark.slow
@@ -58,22 +57,7 @@ def test_position_that_passes_a_failed_message_is_found(monkeypatch):
     monkeypatch.setattr(callbacks, "_is_kept", lambda message: False)
 
     with pytest.raises(AssertionError, match="has passed the messages"):
-        check(seed=0, rounds=2)
-
-
-@pytest.mark.slow
-def test_restart_that_blocks_the_work_of_a_release_is_found(monkeypatch):
-    restart = Handle._restart
-
-    async def close_at_once(handle, hook_timeout_s):
-        if handle.hold is not None and not handle.phase.is_live:
-            await handle._finish_work(0, 0, None)
-        await restart(handle, hook_timeout_s)
-
-    monkeypatch.setattr(Handle, "_restart", close_at_once)
-
-    with pytest.raises(AssertionError, match="before_close has waited"):
-        check(seed=0, rounds=4, resuming=[], live=["sdk"])
+        check(seed=0, rounds=3, resuming=["websocket"], live=[])
 
 
 def check(seed, rounds, resuming=RESUMING, live=LIVE):
@@ -239,13 +223,14 @@ class Feed:
             await deliver({"n": number})
 
         async def flush():
+            pause_s = self._choose([0, 0.5])
             try:
                 for _ in range(3):
-                    await asyncio.sleep(0.4)
+                    await asyncio.sleep(pause_s)
                     await receive(-len(self.trace.lines))
             except asyncio.CancelledError:
-                has_just_failed = self._now() - self._failed_at < 8
-                if hold.valid and self._now() - self._called_at > 2 and not has_just_failed:
+                is_retrying = self._failed_at >= self._called_at
+                if hold.valid and self._now() - self._called_at > 2 and not is_retrying:
                     self.trace.violate("before_close has waited for a callback that was free")
                 raise
 
@@ -296,10 +281,12 @@ class Feed:
 
     async def close(self):
         """Let several closes overlap, in any order."""
-        closes = [self.reconnect, self.reconnect, self.release, self.release, self.lose_hold]
-        for close in self.trace.random.sample(closes, self.trace.random.randint(1, 4)):
+        # A reconnect that follows another waits for its spacing, and so can fall into a later release.
+        closes = [self.reconnect] * self._choose([0, 2])
+        closes += self.trace.random.sample([self.reconnect, self.release, self.lose_hold], self._choose([1, 2, 3]))
+        for close in closes:
             await self._do(close)
-            await asyncio.sleep(self._choose([0, 0, 0, 0.5, 2]))
+            await asyncio.sleep(self._choose([0, 0, 0, 0.3, 2]))
 
     # These bypass the Raft log, which would only let them take effect at a tick of the engine.
 

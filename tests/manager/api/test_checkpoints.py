@@ -185,7 +185,7 @@ async def test_starting_node_catches_up_before_it_checks_a_value(cluster, kind):
     starting = asyncio.create_task(cluster.start_a())
     while len(managers) < 3 or managers[-1]._node is None:
         await asyncio.sleep(0)
-    assert managers[-1].resource("r") is None
+    assert "r" not in managers[-1]._node.engine.state.records
     if kind == "http_poll":
         with pytest.raises(InvalidResource):
             await managers[-1].set_checkpoint("r", {"params": {"after": 41}})

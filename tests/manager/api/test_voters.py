@@ -143,7 +143,7 @@ def test_nothing_changes_without_quorum(cluster: SimulatedCluster):
     response = ask(cluster, "a", lambda drm: drm.voters.remove("c"))
 
     assert response.startswith("Unavailable")
-    assert voters(cluster, "a") == ["a", "b", "c"]
+    assert cluster.nodes["a"].manager._node.engine.status().voters == ("a", "b", "c")
 
 
 @pytest.mark.slow
