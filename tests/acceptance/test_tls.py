@@ -97,7 +97,7 @@ def test_expired_and_foreign_certificates_are_rejected_until_replaced(tmp_path: 
                 assert found in problem(scenario.cluster[name])
                 assert len(lines(scenario.cluster[name], f"rejected 'c'.*{found}")) == 1
                 # After five seconds, "waiting to join" quotes each problem too.
-                assert len(lines(scenario.cluster["c"], f"complaints: {name} rejected this node: {told}")) == 1
+                assert len(lines(scenario.cluster["c"], f"link_problems: {name} rejected this node: {told}")) == 1
 
             make("node", "c", "--force", at=certificates)
             scenario.settle("abc", started_s)
