@@ -142,7 +142,7 @@ def test_an_error_in_a_decision_leaves_one_holder(
         return row.decider(state, command)
 
     monkeypatch.setitem(COMMANDS, AddResources, row._replace(decider=decider))
-    cluster.add(Resource("r0", kind="held", version=2), via="a")
+    cluster.add(Resource("r0", kind="held", version=2), via="a", may_be_rejected=not stops)
     cluster.run(8.0)
 
     assert (stopped(cluster), holders(cluster)) == (stops, [1] * 3)

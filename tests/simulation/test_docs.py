@@ -38,7 +38,7 @@ def test_connecting_before_the_guard_is_reported_as_held_twice():
     careless = f"        {connect}\n        {guard}\n        {attempt}\n"
     assert CODE.count(careful) == 1
 
-    with pytest.raises(AssertionError, match=r"r1 is held by . \(token .\) and . \(token .\)"):
+    with pytest.raises(AssertionError, match=r"r1 is held by . \(token \d+\) and . \(token \d+\)"):
         run(CODE.replace(careful, careless), "test_a_late_response")
 
 

@@ -226,7 +226,7 @@ def test_a_resource_that_crashes_its_holders_does_not_race_through_the_cluster()
 @pytest.mark.parametrize("restart_s", [0.8, 1.2, 1.6])
 def test_a_resource_that_crashes_its_holders_is_isolated(restart_s):
     """That takes longer if the quorum returns, and ends the second node's lease, before that node has restarted."""
-    cluster = SimulatedCluster(1, nodes=3, workers=2, lease_ttl=TTL_S, fast_takeover=True)
+    cluster = SimulatedCluster(3, nodes=3, workers=2, lease_ttl=TTL_S, fast_takeover=True)
     for node in cluster.nodes.values():
         node.host.wall_jump_s = cluster.scheduler.now - node.host.clock.now()  # isolation compares wall clocks
     filled(cluster).run(8.0)  # the others are no longer new, and so not suspected
