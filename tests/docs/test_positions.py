@@ -88,4 +88,4 @@ async def test_checkpoint_shows_whether_its_field_matches(cluster, kind, scheme)
     await asyncio.sleep(10)
 
     assert [drm.get_checkpoint(id) for id in paths] == [41, 42, None, None]
-    assert cluster.records == []
+    assert sorted(record.resource for record in cluster.records) == ["dotted", "object"]

@@ -75,6 +75,19 @@ async def test_entry_that_returns_keeps_its_position_only_if_unchanged(cluster, 
     assert [record.event_name for record in cluster.records] == [event_name]
 
 
+@with_cluster
+async def test_entry_that_returns_with_its_keys_in_another_order_is_unchanged(cluster):
+    listing = Listing(page_size=4)
+    listing.fields["ann"] = {"body": {"c": 1, "b": 2, "a": 3}}
+    await listing.start(cluster)
+
+    await listing.refresh("ann")
+    listing.fields["ann"] = {"body": {"b": 2, "c": 1, "a": 3}}
+    await listing.refresh(None)
+
+    assert listing.runs == [("ann", 1)]
+
+
 @pytest.mark.parametrize(
     ("lacking", "left"),
     [
