@@ -102,6 +102,15 @@ def test_corrected_password_connects_and_the_mailbox_can_be_searched(start_node,
     assert browser.get(f"/customers/{pk}/search", {"q": "x\r\nA LOGOUT"}).json() == {"uids": []}
 
 
+def test_row_cannot_be_changed_to_another_account(start_node, browser):
+    [customer] = Customer.objects.bulk_create([Customer(login="ann", password="secret")])
+    start_node()
+
+    browser.post(f"/admin/inbox/customer/{customer.pk}/change/", {"login": "bob", "password": "new"})
+
+    assert list(Customer.objects.values_list("login", "password")) == [("ann", "new")]
+
+
 def test_save_succeeds_while_no_node_is_up(start_node, provider, browser, monkeypatch):
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
