@@ -158,9 +158,8 @@ async def running(directory: Path) -> AsyncIterator[tuple[list[ResourceManager],
 
     async with stage():
         # On a machine with far too much to do a lease may end. That must not end the process of all tests.
-        nodes = [
-            node(name, directory, begin=begin, host=host(), on_unfenced="token", stall_timeout=60) for name in NODES
-        ]
+        settings = {"on_unfenced": "token", "stall_timeout": 60, "readable_variables": ["NOT_SET_ANYWHERE"]}
+        nodes = [node(name, directory, begin=begin, host=host(), **settings) for name in NODES]
         try:
             await asyncio.gather(*(drm.start() for drm in nodes))
             yield nodes, opened

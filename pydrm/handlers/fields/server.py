@@ -1,8 +1,8 @@
 """
 Decides what the values in a URL template do to its server, which is its host and port. Pure.
 
-    Rule 1.  A value chooses the server where the template leaves that to it: as the whole URL, as the host or its last
-             labels, or as the port. Examples are "{link}", "wss://{host}/", "wss://api.{domain}/" and ":{port}".
+    Rule 1.  A value chooses the server where the template leaves that to it: as the start of the URL, as the host or
+             its last labels, or as the port. Examples are "{link}", "wss://{host}/", "api.{domain}/" and ":{port}".
     Rule 2.  Any other value must not change the server that the template writes. It may be a part of a name, as in
              "{shop}.example.com" or "feed-{number}", or begin the path, as in "wss://feed.example{path}".
 
@@ -156,6 +156,8 @@ def _effect(before: str, value: str, after: str, *, follows_value: bool) -> _Eff
     """
     if "://" in after:
         return _changes_if(_ENDS_NAME.search(value))
+    if not before and "://" in value:
+        return _Effect.CHOOSES
     if "@" in after:
         return _changes_if(_ENDS_LOGIN.search(value))
 
@@ -182,8 +184,9 @@ def _effect(before: str, value: str, after: str, *, follows_value: bool) -> _Eff
 
     # Letters could turn "example.co" into "example.com", and digits could change an address or a port.
     completes_name = left.endswith(("-", "_")) and _WORD.fullmatch(own)
-    numbers_local_host = own.isdecimal() and _WORD.fullmatch(left)
-    return _changes_if(not completes_name and not numbers_local_host)
+    is_local_host = _WORD.fullmatch(left)
+    is_suffix = own.isdecimal() or (own.startswith("-") and _WORD.fullmatch(own))
+    return _changes_if(not completes_name and not (is_local_host and is_suffix))
 
 
 def _changes_if(condition: object) -> _Effect:

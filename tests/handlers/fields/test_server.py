@@ -52,6 +52,8 @@ def test_add_and_a_source_reject_the_same_change(url, fields):
     [
         ("{link}", {"link": "wss://a.example/?b=c"}, ["link"]),
         ("{base}{path}", {"base": "wss://a.example/", "path": "b.json"}, ["base"]),
+        ("{base}feed.json", {"base": "wss://a.example/"}, ["base"]),
+        ("wss://feed{suffix}/", {"suffix": "-staging"}, []),
         ("wss://{host}:{port}/", {"host": "a.example", "port": 81}, ["host", "port"]),
         ("wss://[{address}]:81/", {"address": "2001:4860::1"}, ["address"]),
         ("wss://{shop}.{domain}/", {"shop": "a", "domain": "b.example"}, ["domain"]),
