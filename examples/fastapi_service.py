@@ -48,7 +48,7 @@ EXCHANGE = os.environ.get("EXCHANGE", "ws://127.0.0.1:8000/exchange/{id}")
 PRICES = os.environ.get("PRICES", "prices.db")
 
 # The database outlives the cluster, so a new cluster must start with higher fencing tokens than the stored ones.
-drm = ResourceManager.load(cluster="prices", node=os.environ.get("PYDRM_NODE", "a"), first_token="clock")
+drm = ResourceManager.load(cluster="prices", node=os.environ.get("PYDRM_NODE", "a"))
 
 
 def prices() -> sqlite3.Connection:

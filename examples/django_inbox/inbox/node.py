@@ -120,7 +120,7 @@ def open_imap():
 
 def make_node():
     source = {"id": "customers", "kind": "customers", "poll": 60, "allow_secrets": True}
-    drm = ResourceManager.load(sources=[source], apply_on_deploy=True)
+    drm = ResourceManager.load(sources=[source])
     drm.source("customers", Customers)
     drm.on_connect(log_in)
     drm.on_message(store_event)
