@@ -94,7 +94,9 @@ def _of_nobody(member: tarfile.TarInfo) -> tarfile.TarInfo:
 async def store(directory: Path) -> None:
     """Does not return: the nodes die as in a power loss."""
     async with stage(), Receiver(500, *HOOKS) as receiver:
-        nodes = [node(name, directory, begin=_begin, host=_host()) for name in NODES]
+        nodes = [
+            node(name, directory, begin=_begin, host=_host(), readable_variables=["NOT_SET_ANYWHERE"]) for name in NODES
+        ]
         await asyncio.gather(*(manager.start() for manager in nodes))
         # A voter can only be removed once this node has seen the others join.
         await until(lambda: not nodes[0].status()["unavailable_voters"])
