@@ -116,12 +116,12 @@ class CustomKinds(Feature):
 
 
 class Sources(Feature):
-    """A source of each kind fails, and then replaces an entry. The HTTP source also ignores a further page."""
+    """A source of each kind fails, and then replaces an entry. The HTTP source first withholds that removal."""
 
     KINDS = ("file", "http", "plugin")
 
     async def add(self):
-        self._version = 0
+        self._version, self._has_more = 0, False
         self._path = Path(self._cluster.cleanups.enter_context(tempfile.TemporaryDirectory()), "list.json")
         self._path.write_text(json.dumps(self.listed("file")))
         url = f"http://{await self._cluster.serve_http(self._respond)}/"
@@ -140,8 +140,10 @@ class Sources(Feature):
         await self._until(self._is_in_sync)
         self._path.write_text("[")
         await self._break_until(lambda: all(row["failing_since"] for row in self._rows() if not row["source"]))
-        self._version += 1
+        self._version, self._has_more = self._version + 1, True
         self._path.write_text(json.dumps(self.listed("file")))
+        await self._until(lambda: any("removals withheld" in row["detail"] for row in self._rows()))
+        self._has_more = False
         await self._until(self._is_in_sync)
 
     def _is_in_sync(self):
@@ -151,7 +153,7 @@ class Sources(Feature):
     async def _respond(self, request):
         if self._is_broken:
             return web.Response(status=500)
-        page = {"data": self.listed("http"), "has_more": True}
+        page = {"data": self.listed("http"), "has_more": self._has_more}
         return web.json_response(page, headers={"ETag": f'"{self._version}"'})
 
 

@@ -127,6 +127,7 @@ async def test_unread_pages_withhold_removals_until_they_are_forced(cluster):
     assert drm.resource("list")["failing_since"]
     assert (await listing.refresh("ann")).withheld == 1
     assert drm.get("ann")
+    assert drm.resource("list")["cause"] == "the list has pages that are not read"
     await listing.refresh("ann", force=True)
     assert not drm.get("ann")
 
