@@ -40,7 +40,6 @@ ALLOWED = {
     "only for debugging": {"invariants.py: repr": 1, "state/indexes/assignments.py: repr": 1},
     "converts the app's values to their base types, without inspecting text": {"codec.py: plain": 1},
     "adds integers": {
-        "decide/configured.py: sum": 1,
         "decide/event_store.py: sum": 2,
         "decide/placement/candidates.py: sum": 1,
         "decide/placement/loads.py: sum": 2,

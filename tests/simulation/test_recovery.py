@@ -185,6 +185,21 @@ def failures(cluster: SimulatedCluster) -> dict[str, str]:
     return {name: str(node.failure) for name, node in cluster.nodes.items() if node.failure is not None}
 
 
+def test_voter_can_be_added_through_a_node_that_has_no_lease_yet(cluster: SimulatedCluster):
+    """After a recovery, a returning node waits until the lease of its former process has expired."""
+    recover_c(cluster)
+    for name in "ab":
+        cluster.wipe(name)
+        cluster.start(name)
+    cluster.run(0.5)
+
+    cluster.change_voters("add", "a", via="b")
+    cluster.run(0.2)
+
+    assert not cluster.nodes["b"].manager.status()["lease"]["valid"]
+    assert any(line.endswith("add voter a: done") for line in cluster.trace)
+
+
 def test_old_voters_that_boot_after_a_recovery_exit(cluster: SimulatedCluster):
     recover_c(cluster)
 

@@ -45,7 +45,7 @@ class Voters:
     @forward_to_node
     def names(self) -> list[str]:
         """Return the sorted names of the voters."""
-        return sorted(self._running().engine.status().voters)
+        return self._known_names()
 
     @on_node_loop
     async def add(self, name: str, *, timeout: Timeout = 10) -> None:
@@ -64,7 +64,7 @@ class Voters:
         self._reject_identical()
         self._reject_self(name)
         deadline = self._clock.now() + seconds_of(timeout)
-        if name in self.names():
+        if name in self._known_names():
             await self._proposer.catch_up(seconds_of(timeout))
             await self._reject_lost(name, deadline)
         await self._add(name, deadline - self._clock.now())
@@ -213,11 +213,15 @@ class Voters:
         engine = self._running().engine
         node = engine.state.nodes.get(name)
         if (node is None or node.role is Role.WORKER) and name not in engine.status().linked:
+            voters = ", ".join(self._known_names())
             raise ClusterRefused(
-                f"{name} never was a voter; the voters are {', '.join(self.names())}. To give a new node a vote, start "
-                "it and add it",
+                f"{name} never was a voter; the voters are {voters}. To give a new node a vote, start it and add it",
                 reason="not-found",
             )
+
+    def _known_names(self) -> list[str]:
+        """Like `names`, but also before this node has joined: a change needs only quorum, as just after a recovery."""
+        return sorted(self._running().engine.status().voters)
 
     async def _change(
         self,
@@ -237,7 +241,7 @@ class Voters:
         while True:
             response = await change(max(deadline - self._clock.now(), 0.0))
             if not isinstance(response, Rejected):
-                while not done(self.names()) and self._clock.now() < deadline:
+                while not done(self._known_names()) and self._clock.now() < deadline:
                     await self._clock.sleep(_POLL_S)
                 return
             if response.reason is not Reason.STALE or self._clock.now() > deadline:
