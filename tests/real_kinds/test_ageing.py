@@ -16,6 +16,7 @@ from unittest import mock
 import pytest
 
 from pydrm.agent.budgets import full_node, reconnect_spread, widening
+from pydrm.agent.events import publishing
 from pydrm.agent.leader import timers
 from pydrm.agent.reports import reporter
 from pydrm.core.decide import nodes
@@ -49,6 +50,7 @@ LIMITS = [
     (nodes, "LEFT_KEPT", 1),
     (history, "ROWS_MAX", 30),
     (events, "PUBLISHED_MAX", 5),
+    (publishing, "_IDS_MAX", 5),
     (instruments, "_LABELS_MAX", 2),
     (meters, "INTERVALS_KEPT", 2),
     (full_node, "_CLEAN_UP_S", 5),
