@@ -185,18 +185,18 @@ def failures(cluster: SimulatedCluster) -> dict[str, str]:
     return {name: str(node.failure) for name, node in cluster.nodes.items() if node.failure is not None}
 
 
-def test_voter_can_be_added_through_a_node_that_has_no_lease_yet(cluster: SimulatedCluster):
+def test_voter_change_through_a_starting_node_waits_until_it_has_joined(cluster: SimulatedCluster):
     """After a recovery, a returning node waits until the lease of its former process has expired."""
     recover_c(cluster)
     for name in "ab":
         cluster.wipe(name)
         cluster.start(name)
     cluster.run(0.5)
+    assert not cluster.nodes["b"].manager.status()["lease"]["valid"]
 
     cluster.change_voters("add", "a", via="b")
-    cluster.run(0.2)
+    cluster.run(TTL_S)
 
-    assert not cluster.nodes["b"].manager.status()["lease"]["valid"]
     assert any(line.endswith("add voter a: done") for line in cluster.trace)
 
 

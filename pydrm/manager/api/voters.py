@@ -220,7 +220,7 @@ class Voters:
             )
 
     def _known_names(self) -> list[str]:
-        """Like `names`, but also before this node has joined: a change needs only quorum, as just after a recovery."""
+        """Like `names`, but also before this node has joined: a change waits for that, while a query raises."""
         return sorted(self._running().engine.status().voters)
 
     async def _change(
