@@ -225,6 +225,13 @@ def test_an_app_with_an_open_port_can_be_imported_but_not_started() -> None:
         asyncio.run(drm.run())
 
 
+def test_check_rejects_an_open_port_beyond_loopback(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (settings := tmp_path / "pydrm.toml").write_text('[pydrm]\ncluster = "orders"\nnode = "a"\nadmin = "0.0.0.0:8001"')
+
+    assert main(["check", str(settings)]) != 0
+    assert "could change the cluster" in capsys.readouterr().err
+
+
 def test_the_probes_port_serves_nothing_else() -> None:
     paths = ["/livez", "/readyz", "/metrics", "/", "/page/ask.js", "/v1/status", "/v1/watch"]
 

@@ -208,7 +208,7 @@ async def test_hidden_reference_is_rejected_or_never_read(cluster, keys, uncheck
 @pytest.mark.slow
 @with_cluster
 async def test_stored_hidden_reference_fails_visibly_in_every_kind(cluster, keys, unchecked_reads, monkeypatch):
-    monkeypatch.setattr(definitions, "_validated", lambda resource, *_: resource)
+    monkeypatch.setattr(definitions, "_check_fields", lambda *_: None)
     drm = await start(cluster, **keys.limits)
 
     assert await connecting(cluster, drm, hidden(keys.forbidden), TEMPLATES) == set()
