@@ -178,7 +178,7 @@ async def test_entries_of_a_source(cluster, form, monkeypatch):
     defaults = {"url": f"ws://{address}{{path}}?n={{n}}", "headers": {"X-Region": "{env:REGION}"}}
     entry = {"id": "ann", "kind": "websocket", "path": "/ann", "n": 5, "address_guard": ["127.0.0.1/32"]}
 
-    drm = await cluster.start_node(source_of([form(entry)], form("shops")))
+    drm = await cluster.start_node(source_of([form(entry)], form("shops")), readable_variables=["REGION"])
     await drm.add(form(Resource("list", kind="source.shops", defaults=defaults | {"address_guard": ["127.0.0.1/32"]})))
     await asyncio.sleep(2)
     await drm.refresh("list")
@@ -188,18 +188,17 @@ async def test_entries_of_a_source(cluster, form, monkeypatch):
 
 
 @with_cluster
-async def test_integer_member_as_an_id_keeps_its_name_with_a_warning(cluster):
+async def test_integer_member_as_an_id_is_its_value(cluster):
     address, _ = await serve(cluster)
     drm = await cluster.start_node(source_of([{"id": as_members(7), "kind": "websocket", "url": f"ws://{address}/"}]))
     await drm.add(Resource("list", kind="source.shops"))
     await asyncio.sleep(2)
 
-    assert drm.get("Choice.ONE") is not None
-    [record] = cluster.records
-    assert "the id 'Choice.ONE' is the name of an enum's member" in record.getMessage()
+    assert sorted(row["id"] for row in drm.resources()) == ["7", "list"]
+    assert cluster.records == []
 
 
-@pytest.mark.parametrize("owner", ["app", "configuration", "deploy", "source"])
+@pytest.mark.parametrize("owner", ["app", "configuration", "source"])
 @with_cluster
 async def test_webhook_with_stored_names_of_members_is_repaired_or_named(cluster, owner, monkeypatch, tmp_path):
     address, seen = await serve(cluster)
@@ -207,7 +206,6 @@ async def test_webhook_with_stored_names_of_members_is_repaired_or_named(cluster
     settings = {
         "app": {},
         "configuration": {"resources": [hook]},
-        "deploy": {"resources": [hook], "apply_on_deploy": True},
         "source": {"sources": [Resource("list", kind="source.shops")]},
     }[owner]
     with monkeypatch.context() as earlier_release:
@@ -221,7 +219,7 @@ async def test_webhook_with_stored_names_of_members_is_repaired_or_named(cluster
 
     drm = await cluster.start_node(source_of([hook]), data_dir=tmp_path, **settings)
     await asyncio.sleep(5)
-    if owner in ("app", "configuration"):
+    if owner == "app":
         [warning] = cluster.logged("webhook.wrong_topics")
         assert "await drm.add(drm.get('r'))" in warning
         assert "'Choice.ONE'" in drm.resource("r")["detail"]

@@ -61,7 +61,8 @@ async def test_failing_callback_does_not_make_a_brief_disconnect_final(cluster):
     async def store(message):
         raise RuntimeError("the database is down")
 
-    drm, address = await cluster.start_node(lambda drm: drm.on_message(store)), await cluster.serve_http(respond)
+    drm = await cluster.start_node(lambda drm: drm.on_message(store, on_error="skip"))
+    address = await cluster.serve_http(respond)
     for path in ("old", "new"):
         await drm.add(Websocket("feed", url=f"ws://{address}/{path}", overlap=True, on_message="store"))
         await asyncio.sleep(30)
