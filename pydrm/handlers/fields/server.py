@@ -31,6 +31,8 @@ from pydrm.handlers.fields.template import (
 
 # The start of a URL, up to its path.
 _SERVER = re.compile(r"(?:[^/?#]*://)?[^/?#]*")
+# A template whose whole server is one value, which can only choose it.
+_ONE_VALUE = re.compile(r"(?:\w+://)?\{\w+\}(?:[/?]|\Z)")
 _WORD = re.compile(r"[A-Za-z0-9_-]+")
 
 # Browsers and some proxies read a backslash as "/". Sentinel URLs separate their servers with commas. Older patch
@@ -71,7 +73,7 @@ class _Piece(NamedTuple):
 
 def check_server(template: str, values: Mapping[str, str], encode: Encode = in_url) -> None:
     """Raise ChangesServer if one of *values* changes the server of the URL *template*."""
-    if has_value_in_server(template):
+    if has_value_in_server(template) and not _ONE_VALUE.match(template):
         _choosing(_pieces(template, values, encode, lambda field: True))
 
 
