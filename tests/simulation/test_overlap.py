@@ -98,7 +98,9 @@ def test_release_before_the_close_is_found(monkeypatch):
 @pytest.mark.parametrize("is_own_handler", [False, True])
 def test_profile_sets_overlap_except_for_an_apps_own_handler(is_own_handler, monkeypatch):
     seen = set()
-    monkeypatch.setattr("pydrm.testing.simulation.SimulatedCluster.add", lambda _, one, via: seen.add(one.overlap))
+    monkeypatch.setattr(
+        "pydrm.testing.simulation.SimulatedCluster.add", lambda _, one, **options: seen.add(one.overlap)
+    )
 
     live(1, profile="outbound", seconds=4, set_up=(lambda drm, host: None) if is_own_handler else None)
 

@@ -172,7 +172,12 @@ def test_the_state_survives_blocked_loops_that_end_all_processes(caplog: pytest.
 def test_an_unguarded_handler_without_a_directory_warns(seed, settings, warns, caplog: pytest.LogCaptureFixture):
     hosts = Hosts(seed)  # an odd seed guards the handler
     hosts.nodes["a"].lacks_kind, hosts.nodes["a"].settings = True, settings
-    hosts._addressing = lambda name: {"node": name, "bind": "127.0.2.1:7000", "discover": "hosts:7000"}
+    hosts._addressing = lambda name: {
+        "node": name,
+        "bind": "127.0.2.1:7000",
+        "discover": "hosts:7000",
+        "data_dir": ":memory:",
+    }
 
     hosts.start("a")
     hosts.run(0.1)
