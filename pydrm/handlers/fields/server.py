@@ -73,7 +73,7 @@ class _Piece(NamedTuple):
 
 def check_server(template: str, values: Mapping[str, str], encode: Encode = in_url) -> None:
     """Raise ChangesServer if one of *values* changes the server of the URL *template*."""
-    if has_value_in_server(template) and not _ONE_VALUE.match(template):
+    if _has_value_in_server(template) and not _ONE_VALUE.match(template):
         _choosing(_pieces(template, values, encode, lambda field: True))
 
 
@@ -88,7 +88,7 @@ def fields_choosing_server(resource: Resource, url_field: str, trusted: Mapping[
         ChangesServer: Another field changes the server.
     """
     template = resource.get(url_field)
-    if not isinstance(template, str) or not has_value_in_server(template):
+    if not isinstance(template, str) or not _has_value_in_server(template):
         return []
     flat = {**resource.fields, "id": resource.id, "kind": resource.kind}
     values = TemplateValues(resource, node="node", token=1, validates=True)
@@ -97,7 +97,7 @@ def fields_choosing_server(resource: Resource, url_field: str, trusted: Mapping[
 
 
 @lru_cache(maxsize=256)
-def has_value_in_server(template: str) -> bool:
+def _has_value_in_server(template: str) -> bool:
     """Return whether a placeholder of *template* comes before its path. False if it is no valid template."""
     before = ""
     try:

@@ -27,7 +27,7 @@ def _seconds(value: Json) -> Json:
 
 
 def _single_unit(value: Json) -> Json:
-    """Convert durations such as "1m30s" to seconds, for a field whose holders read those with a single unit."""
+    """Convert durations such as "1m30s" to seconds, which older holders would ignore. Keep others as written."""
     if isinstance(value, list):
         return list(map(_single_unit, value))
     return _seconds(value) if isinstance(value, str) and has_several_units(value) else value
