@@ -86,8 +86,8 @@ def test_url_that_uses_the_field_as_a_template_value_is_still_guarded(name):
 
 
 @each_kind
-@pytest.mark.parametrize("host", ["{shop}.test", "{shop}", "{field:shop}.test"])
-def test_host_that_begins_with_a_value_is_guarded_by_default(name, host, names):
+@pytest.mark.parametrize("host", ["{shop}.test", "{shop}", "{field:shop}.test", "api.{shop}", "{node}.api.{shop}"])
+def test_host_that_a_value_chooses_is_guarded_by_default(name, host, names):
     async def scenario():
         async with site() as at:
             await assert_blocked(kind_of(name), resource(name, at.url.replace("127.0.0.1", host), values={"shop": "a"}))
@@ -99,7 +99,14 @@ def test_host_that_begins_with_a_value_is_guarded_by_default(name, host, names):
 @each_kind
 @pytest.mark.parametrize(
     ("host", "guard"),
-    [("feed{n}", None), ("{node}.test", None), ("{n}.test", False), ("{n}.test", ["127.0.0.0/8"])],
+    [
+        ("feed{n}", None),
+        ("feed.{n}.test", None),
+        ("127.0.0.{n}", None),
+        ("{node}.test", None),
+        ("{n}.test", False),
+        ("{n}.test", ["127.0.0.0/8"]),
+    ],
 )
 def test_own_host_or_an_explicit_field_reaches_a_private_address(name, host, guard, names):
     async def scenario():
