@@ -217,15 +217,17 @@ async def test_private_url_of_a_customer_is_not_a_problem_of_the_app(cluster, ne
     await asyncio.sleep(1)
 
     network.is_public = False
-    await drm.add(linked("entered before a restart", address))
+    await drm.add(linked("entered before a restart", address), linked("paused during a restart", address))
     await asyncio.sleep(15)
+    await drm.pause("paused during a restart")
     assert drm.status()["problem"] == ""
     await drm.stop()
     drm = await cluster.start_node(nothing, data_dir=tmp_path)
     await drm.add(linked("entered after a restart", address))
+    await drm.resume("paused during a restart")
     await asyncio.sleep(15)
 
-    assert [row["origin"] for row in drm.resources()] == ["third_party"] * 3
+    assert [row["origin"] for row in drm.resources()] == ["third_party"] * 4
     assert drm.status()["problem"] == ""
     assert [record.getMessage() for record in cluster.records if record.levelno >= logging.ERROR] == []
 

@@ -5,7 +5,8 @@ A release without that default still opens them. So in a rolling upgrade they mo
 until none is left. The report outlasts that move.
 
 A customer who enters a private URL is not the operator's problem. Such a resource is either newer than this node's
-start, or was failing before it came here, or has been open here before its name changed its address.
+start, or was paused then, or was failing before it came here, or has been open here before its name changed its
+address.
 """
 
 from __future__ import annotations
@@ -38,10 +39,16 @@ class GuardWatch:
         self._node = node
         self._blocked: dict[str, _Blocked] = {}
         self._first_new_revision = 0
+        # Nothing tells whether these have ever worked, because a pause ends the record of a failure.
+        self._suspended_at_start: frozenset[str] = frozenset()
 
     def joined(self) -> None:
         """Note which definitions the cluster has, unless this node has joined before."""
-        self._first_new_revision = self._first_new_revision or self._node.cluster.state.next_number
+        if not self._first_new_revision:
+            state = self._node.cluster.state
+            self._first_new_revision = state.next_number
+            suspended = (record for record in state.records.values() if record.suspension is not None)
+            self._suspended_at_start = frozenset(record.definition.id for record in suspended)
 
     def blocked(self, hold: Hold) -> None:
         """Record that a guard has blocked a resource that wasn't failing, and that *hold* has never opened."""
@@ -49,6 +56,8 @@ class GuardWatch:
         record = self._node.cluster.state.records.get(resource.id)
         has_default_guard = resource.get("address_guard") is None and resource.kind != "webhook"
         if record is None or record.revision >= self._first_new_revision or not has_default_guard:
+            return
+        if resource.id in self._suspended_at_start:
             return
         if not self._blocked:
             logger.error(
