@@ -5,8 +5,8 @@ import asyncio
 import pytest
 from aiohttp import web
 
-from pydrm import Webhook
-from pydrm.core.commands.resources import AddResources, ResumeResources
+from pydrm import HttpSource, Webhook
+from pydrm.core.commands.resources import AddResources, PauseResources, ResumeResources
 from pydrm.sources.unlisted import UNLISTED, UNLISTED_S
 from tests.real_kinds.cluster import with_cluster
 
@@ -141,6 +141,25 @@ async def test_resume_that_overtook_the_pause_is_undone_without_a_new_list(clust
     await shop.publish("later")
 
     assert shop.received == []
+
+
+@with_cluster
+async def test_listed_webhook_is_resumed_although_the_list_is_not_modified(cluster):
+    """A holder of 0.10 doesn't resume one that returns, and a former holder's pause can arrive late."""
+
+    async def respond(request):
+        if request.headers.get("If-None-Match") == '"1"':
+            return web.Response(status=304)
+        return web.json_response([shop.webhook("eve", "eve").to_dict()], headers={"ETag": '"1"'})
+
+    drm = await (shop := Shop(cluster)).start()
+    await drm.add(HttpSource("list", url=f"http://{await cluster.serve_http(respond)}/", poll=5, allow_secrets=True))
+    await drm.refresh("list")
+    await shop.propose(PauseResources(("eve",), UNLISTED))
+    await drm.publish("eve", {}, event_id="kept")
+    await asyncio.sleep(8)
+
+    assert shop.received == [("eve", "kept")]
 
 
 @pytest.mark.parametrize("way", ["list", "plugin", "add", "apply", "older node, then add", "older node, then list"])
