@@ -157,8 +157,9 @@ async def test_failed_event_is_retried_before_the_checkpoint_advances(fields: di
         (b'data: {"n": 1', [], 1, None),
         (b'id: 7\ndata: a\n\ndata: {"n": 1}\nid: 1', ["a"], 0, "7"),
         (b'{"hello": 1}\n{"hello": 2}\n\ndata: a\n\n', ["a"], 2, None),
+        (b'[1, "trade"]\n[keepalive]\n\ndata: a\n\n[2, "trade"]', ["a"], 2, None),
     ],
-    ids=["whole", "cut off", "cut-off id", "bare JSON"],
+    ids=["whole", "cut off", "cut-off id", "bare JSON", "bare lists"],
 )
 @in_loop
 async def test_malformed_event_is_delivered_counted_or_requested_again(stream, data, discarded, position, monkeypatch):
