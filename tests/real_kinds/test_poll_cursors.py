@@ -97,6 +97,7 @@ async def test_changed_value_keeps_the_cursor_with_one_warning(cluster, cursor, 
     assert feed.items == [1, 2, 3]
     [warning] = cluster.logged("stream.position_kept")
     assert "pydrm checkpoint feed --clear" in warning
+    assert ("the saved link keeps its query" in warning) == (cursor == "link")
 
 
 @pytest.mark.parametrize("body", ["{account}", {"of": ["{field:account}"]}, {"of": "{number:account}"}])
