@@ -77,7 +77,8 @@ def test_an_option_counts_wherever_the_help_shows_it() -> None:
     assert ["budgets", "set", "--timeout", "7", "7"] in [line for line, _ in tried]
 
 
-def test_each_command_can_print_json() -> None:
+def test_each_command_with_a_result_can_print_json() -> None:
+    """`pydrm run` only logs, and has `--log-json` for that."""
     without = [
         parser.prog
         for parser in parsers(make_parser())
@@ -85,7 +86,7 @@ def test_each_command_can_print_json() -> None:
         and "--json" not in parser._option_string_actions
     ]
 
-    assert not without
+    assert without == ["pydrm run"]
 
 
 def test_the_version_is_printed_and_importable(capsys: pytest.CaptureFixture[str]) -> None:
