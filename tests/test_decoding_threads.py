@@ -17,7 +17,7 @@ PACKAGE = Path(pydrm.__file__).parent
 
 # The files whose functions pass a type to msgspec, and those types.
 DECODED_LATER = {
-    "admin/bodies.py": "[one for one in vars(bodies).values() if is_body(one)]",
+    "admin/requests/bodies.py": "[one for one in vars(bodies).values() if is_body(one)]",
     "core/codec.py": "[data_directory.Identity, upgrade.Counted]",
     "engine/disk/snapshots.py": "[snapshots.SnapshotHeader]",
     "handlers/http_poll/position.py": "[position.PollPosition]",
@@ -28,7 +28,7 @@ DECODED_LATER = {
 PRINT_UNPREPARED = f"""
 import sys
 import msgspec
-from pydrm.admin import bodies
+from pydrm.admin.requests import bodies
 from pydrm.agent.leader import upgrade
 from pydrm.engine.disk import data_directory, snapshots
 from pydrm.handlers.http_poll import position

@@ -5,7 +5,7 @@ Importing aiohttp slows down startup noticeably, so only the request-handling mo
 when it starts.
 """
 
-from pydrm.admin.manager import Manager
+from pydrm.admin.requests.manager import Manager
 from pydrm.admin.server import AdminServer
 
 __all__ = ["AdminServer", "Manager"]

@@ -9,7 +9,7 @@ import socket
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from pydrm.admin.manager import Manager
+from pydrm.admin.requests.manager import Manager
 from pydrm.errors import ConfigurationError
 from pydrm.system.forks import keep_from_children
 from pydrm.system.threads import to_thread
@@ -55,7 +55,7 @@ class LocalServer:
 
     async def _start(self, listener: socket.socket) -> None:
         # Import in a thread, because it takes a few hundred milliseconds.
-        routes = await to_thread(importlib.import_module, "pydrm.admin.routes")
+        routes = await to_thread(importlib.import_module, "pydrm.admin.application")
         application = routes.application(self._manager, own_host="localhost")
         self._runner = await routes.serve(application, listener, shutdown_timeout_s=_SHUTDOWN_TIMEOUT_S)
 

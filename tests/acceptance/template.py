@@ -27,7 +27,7 @@ NUMBER = struct.Struct("i")
 # What `pydrm run` imports, also after its start.
 MODULES = (
     "aiohttp.web",
-    "pydrm.admin.routes",
+    "pydrm.admin.application",
     "pydrm.cli.main",
     "pydrm.cli.node",
     "pydrm.handlers.websocket.kind",

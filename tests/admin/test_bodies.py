@@ -14,7 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from pydrm import Resource
-from pydrm.admin import bodies
+from pydrm.admin.requests import bodies
 from pydrm.errors import ConfigurationError, InvalidResource
 
 SCHEMAS = [

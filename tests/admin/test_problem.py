@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from pydrm.admin.problem import Problem, problem_of
+from pydrm.admin.requests.problem import Problem, problem_of
 from pydrm.errors import (
     ClusterRefused,
     ConfigurationError,

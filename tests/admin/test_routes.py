@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from pydrm.admin.routes import application
+from pydrm.admin.application import application
 from tests.admin.fake_manager import FakeManager
 
 

@@ -12,7 +12,7 @@ import aiohttp
 
 from pydrm import Hold, Resource, ResourceManager
 from pydrm.admin import AdminServer
-from pydrm.admin.routes import application
+from pydrm.admin.application import application
 from tests.released.definitions import SECRET
 from tests.released.python_names import Facts, class_facts
 from tests.released.receiver import Receiver

@@ -19,7 +19,7 @@ from pydrm.system.admin_requests import IS_ADMIN_REQUEST
 
 if TYPE_CHECKING:
     from pydrm.admin.local_server import LocalServer
-    from pydrm.admin.manager import Manager
+    from pydrm.admin.requests.manager import Manager
     from pydrm.config.config import Config
     from pydrm.manager.web.lifespan import Startable
     from pydrm.manager.web.remote_node import RemoteNode

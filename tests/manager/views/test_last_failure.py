@@ -10,7 +10,7 @@ from itertools import permutations
 import pytest
 
 from pydrm import Resource, Temporary
-from pydrm.admin.read_only import IS_READ_ONLY, visible
+from pydrm.admin.requests.read_only import IS_READ_ONLY, visible
 from pydrm.agent.handles.handle_status import STILL_RUNNING
 from pydrm.core.state.changes import Cause
 from pydrm.core.state.history import Happened, HistoryRow

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from pydrm.admin.answers import MANAGER, answer, answer_of
-from pydrm.admin.bodies import Move, Voter, body, timeout_of
+from pydrm.admin.requests.answers import MANAGER, answer, answer_of
+from pydrm.admin.requests.bodies import Move, Voter, body, timeout_of
 from pydrm.errors import ConfigurationError
 
 __all__ = ["ROUTES"]

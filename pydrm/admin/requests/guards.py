@@ -14,12 +14,12 @@ from collections.abc import Awaitable, Callable
 
 from aiohttp import web
 
-from pydrm.admin.access import Access
-from pydrm.admin.answers import MANAGER, failure
-from pydrm.admin.bodies import BODY_BYTES_MAX, LINES_TYPES
-from pydrm.admin.manager import Manager
-from pydrm.admin.problem import Problem, problem_of
-from pydrm.admin.read_only import IS_READ_ONLY, may_request
+from pydrm.admin.requests.access import Access
+from pydrm.admin.requests.answers import MANAGER, failure
+from pydrm.admin.requests.bodies import BODY_BYTES_MAX, LINES_TYPES
+from pydrm.admin.requests.manager import Manager
+from pydrm.admin.requests.problem import Problem, problem_of
+from pydrm.admin.requests.read_only import IS_READ_ONLY, may_request
 from pydrm.errors import DrmError, Unavailable
 from pydrm.monitoring.probes import PATHS
 from pydrm.system.admin_requests import ACCEPTS_STALE, IS_ADMIN_REQUEST
@@ -37,7 +37,7 @@ __all__ = [
     "role_of",
 ]
 
-logger = get_logger("pydrm.admin.routes")
+logger = get_logger("pydrm.admin.application")
 
 ACCESS: web.AppKey[Access] = web.AppKey("access")
 OWN_HOST: web.AppKey[str] = web.AppKey("own_host")

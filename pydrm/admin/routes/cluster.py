@@ -5,8 +5,8 @@ from __future__ import annotations
 import attrs
 from aiohttp import web
 
-from pydrm.admin.answers import MANAGER, answer, answer_of
-from pydrm.admin.bodies import Init, Recovery, SettingsChange, Voter, body, timeout_of
+from pydrm.admin.requests.answers import MANAGER, answer, answer_of
+from pydrm.admin.requests.bodies import Init, Recovery, SettingsChange, Voter, body, timeout_of
 
 __all__ = ["ROUTES"]
 

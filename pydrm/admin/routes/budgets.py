@@ -6,8 +6,8 @@ from typing import Any
 
 from aiohttp import web
 
-from pydrm.admin.answers import MANAGER, answer, answer_of
-from pydrm.admin.bodies import Group, body, timeout_of
+from pydrm.admin.requests.answers import MANAGER, answer, answer_of
+from pydrm.admin.requests.bodies import Group, body, timeout_of
 from pydrm.config.budget_limits import LIMITS
 from pydrm.errors import ClusterRefused, ConfigurationError
 from pydrm.system.threads import to_thread

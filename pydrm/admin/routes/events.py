@@ -5,8 +5,8 @@ from __future__ import annotations
 import attrs
 from aiohttp import web
 
-from pydrm.admin.answers import MANAGER, answer
-from pydrm.admin.bodies import Discard, EventToPublish, EventToTest, Replay, body, timeout_of
+from pydrm.admin.requests.answers import MANAGER, answer
+from pydrm.admin.requests.bodies import Discard, EventToPublish, EventToTest, Replay, body, timeout_of
 from pydrm.kinds.webhook import fields_of
 
 __all__ = ["ROUTES"]

@@ -10,9 +10,9 @@ from collections.abc import AsyncIterator, Callable
 import msgspec
 from aiohttp import web
 
-from pydrm.admin.manager import Manager
-from pydrm.admin.problem import Problem
-from pydrm.admin.read_only import visible
+from pydrm.admin.requests.manager import Manager
+from pydrm.admin.requests.problem import Problem
+from pydrm.admin.requests.read_only import visible
 from pydrm.system.threads import to_thread
 
 __all__ = ["MANAGER", "answer", "answer_of", "failure"]

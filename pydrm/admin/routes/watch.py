@@ -23,10 +23,10 @@ import attrs
 import msgspec
 from aiohttp import web
 
-from pydrm.admin.answers import MANAGER, ROWS_MAX
-from pydrm.admin.guards import role_of
-from pydrm.admin.manager import Manager
-from pydrm.admin.read_only import IS_READ_ONLY, visible
+from pydrm.admin.requests.answers import MANAGER, ROWS_MAX
+from pydrm.admin.requests.guards import role_of
+from pydrm.admin.requests.manager import Manager
+from pydrm.admin.requests.read_only import IS_READ_ONLY, visible
 from pydrm.errors import DrmError
 from pydrm.system.admin_requests import ACCEPTS_STALE
 from pydrm.system.threads import to_thread

@@ -16,11 +16,11 @@ from aiohttp import web
 from aiohttp.http import HttpProcessingError
 from aiohttp.log import server_logger
 
-from pydrm.admin import budgets, cluster, events, history, page, planned, probes, resources
-from pydrm.admin.access import Access
-from pydrm.admin.answers import MANAGER
+from pydrm.admin import page
 from pydrm.admin.connections import CONNECTIONS, Connections, count_request
-from pydrm.admin.guards import (
+from pydrm.admin.requests.access import Access
+from pydrm.admin.requests.answers import MANAGER
+from pydrm.admin.requests.guards import (
     ACCESS,
     BODY_BYTES_MAX,
     OWN_HOST,
@@ -28,8 +28,9 @@ from pydrm.admin.guards import (
     keep_connection_from_children,
     refuse_web_pages,
 )
-from pydrm.admin.manager import Manager
-from pydrm.admin.watch import add_watch
+from pydrm.admin.requests.manager import Manager
+from pydrm.admin.routes import budgets, cluster, events, history, planned, probes, resources
+from pydrm.admin.routes.watch import add_watch
 
 __all__ = ["application", "probes_application", "serve", "serve_also"]
 

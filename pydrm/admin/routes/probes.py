@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from pydrm.admin.answers import MANAGER
+from pydrm.admin.requests.answers import MANAGER
 from pydrm.monitoring.probes import PATHS
 
 __all__ = ["ROUTES"]

@@ -7,9 +7,9 @@ from functools import partial
 
 from aiohttp import web
 
-from pydrm.admin.answers import MANAGER, answer, answer_of
-from pydrm.admin.bodies import id_in, timeout_of
-from pydrm.admin.read_only import IS_READ_ONLY
+from pydrm.admin.requests.answers import MANAGER, answer, answer_of
+from pydrm.admin.requests.bodies import id_in, timeout_of
+from pydrm.admin.requests.read_only import IS_READ_ONLY
 from pydrm.errors import ClusterRefused, ConfigurationError
 
 __all__ = ["ROUTES", "WAIT_MAX_S"]

@@ -9,8 +9,8 @@ from contextlib import suppress
 import msgspec
 from aiohttp import web
 
-from pydrm.admin.answers import MANAGER, answer, answer_of
-from pydrm.admin.bodies import (
+from pydrm.admin.requests.answers import MANAGER, answer, answer_of
+from pydrm.admin.requests.bodies import (
     PART_MAX,
     CheckpointChange,
     Ids,

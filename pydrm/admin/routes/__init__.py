@@ -1,0 +1,1 @@
+"""The routes of the admin API, in one module for each topic."""
