@@ -42,7 +42,7 @@ def add_watch(parser: argparse.ArgumentParser) -> None:
 
 
 def add_demo_options(parser: argparse.ArgumentParser) -> None:
-    """Add the options of `pydrm demo`. `pydrm.testing.demo` exports this function as `add_arguments`."""
+    """Add the options of `pydrm demo`. `pydrm.testing.demo.run` exports this function as `add_arguments`."""
     parser.description = (
         "Start a fake third party and several nodes on this machine. Kill one node, restart it, and stop another. "
         "Report how long each resource had no holder, or two, as seen by the third party. Cleans up afterwards."

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from pydrm.testing.node_process import NodeProcess
+from pydrm.testing.processes.node import NodeProcess
 from tests.acceptance.forks import Forks
 
 # aiohttp loads the system's CA certificates on import, which takes a tenth of a node's start. No test needs them.

@@ -17,7 +17,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import IO, Any, Self
 
-from pydrm.testing.node_process import PROGRAM
+from pydrm.testing.processes.node import PROGRAM
 from tests.acceptance.template import NUMBER
 
 __all__ = ["CODE_AFTER_IMPORTS", "Forks"]

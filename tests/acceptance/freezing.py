@@ -12,7 +12,7 @@ import os
 import signal
 import time
 
-from pydrm.testing.node_process import NodeProcess
+from pydrm.testing.processes.node import NodeProcess
 
 __all__ = ["allow_freezing", "freeze_between_callbacks"]
 

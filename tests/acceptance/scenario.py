@@ -22,8 +22,8 @@ import attrs
 from pydrm.client.client import Client
 from pydrm.core.decide.placement.isolation import _RIGHT_AFTER_MS
 from pydrm.testing.diary import Diary, Stay
-from pydrm.testing.node_process import PROGRAM, Answer
 from pydrm.testing.processes import ProcessCluster
+from pydrm.testing.processes.node import PROGRAM, Answer
 from pydrm.testing.witness import Witness
 from tests.acceptance.forks import CODE_AFTER_IMPORTS
 from tests.waiting import PATIENCE_S

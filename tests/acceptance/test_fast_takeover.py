@@ -20,8 +20,8 @@ import pytest
 from pydrm.client.client import Client
 from pydrm.core.state.records.resource import Resource
 from pydrm.engine.runtime.exit_notices import UNSIGNED, KernelNotices
-from pydrm.testing.node_process import PROGRAM, NodeProcess
 from pydrm.testing.processes import ProcessCluster
+from pydrm.testing.processes.node import PROGRAM, NodeProcess
 from pydrm.testing.witness import Witness
 from tests.acceptance.forks import CODE_AFTER_IMPORTS
 from tests.acceptance.scenario import LEASE_TTL_S, LONG_TTL_S, Scenario, with_app

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from pydrm.testing.node_process import NodeProcess
+from pydrm.testing.processes.node import NodeProcess
 from tests.acceptance.acknowledged import Clients, Ledger
 from tests.acceptance.scenario import Scenario, make_scenario
 from tests.waiting import PATIENCE_S

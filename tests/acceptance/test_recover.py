@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from pydrm.testing.node_process import run_cli
+from pydrm.testing.processes.node import run_cli
 from tests.acceptance.scenario import LEASE_TTL_S, make_scenario
 from tests.waiting import PATIENCE_S
 

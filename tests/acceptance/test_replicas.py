@@ -20,8 +20,8 @@ from pathlib import Path
 import pytest
 
 from pydrm import Client, Websocket
-from pydrm.testing.node_process import NodeProcess, run_cli
 from pydrm.testing.ports import Ports
+from pydrm.testing.processes.node import NodeProcess, run_cli
 from pydrm.testing.witness import Witness
 from tests.acceptance import name_server
 from tests.acceptance.forks import CODE_AFTER_IMPORTS

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from pydrm.testing import links
+from pydrm.testing.processes import links
 from tests.acceptance.scenario import Scenario, make_scenario
 from tests.waiting import wait_until
 

@@ -11,8 +11,8 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from pydrm.cli.authority import Authority, KeyPair
-from pydrm.testing.node_process import NodeProcess, run_cli
 from pydrm.testing.processes import ProcessCluster
+from pydrm.testing.processes.node import NodeProcess, run_cli
 from pydrm.testing.witness import Witness
 from tests.acceptance.scenario import LEASE_TTL_S, Scenario
 from tests.acceptance.secured_cluster import SecuredCluster

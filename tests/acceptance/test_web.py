@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from pydrm.testing.node_process import NodeProcess
+from pydrm.testing.processes.node import NodeProcess
 from tests.acceptance.scenario import LONG_TTL_S, make_scenario
 from tests.waiting import PATIENCE_S
 

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from pydrm.testing.node_process import PROGRAM
 from pydrm.testing.ports import Ports
+from pydrm.testing.processes.node import PROGRAM
 from pydrm.testing.witness import Witness
 from tests.acceptance.web_server import APP, KEPT, PATIENCE_S, PRELOADED, SERVERS, WORKERS, Server
 

@@ -8,7 +8,7 @@ import pytest
 
 from pydrm import Hold, Resource
 from pydrm.agent.stalls import RunningTask
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 
 
 class StartsWriter:

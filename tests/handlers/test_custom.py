@@ -20,7 +20,7 @@ from pydrm.core.state.records.resource import Resource
 from pydrm.errors import ConfigurationError, Fenced, InvalidResource
 from pydrm.handlers.custom import kind_of
 from pydrm.system.clock import SystemClock
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 from tests.virtual_time import VirtualTime, run_with_virtual_clock
 from tests.waiting import until
 

@@ -9,7 +9,7 @@ from pydrm import Resource
 from pydrm.core.state.records.failures import Fault, Origin
 from pydrm.handlers.http_stream.kind import HttpStreamKind
 from pydrm.handlers.websocket.kind import WebsocketKind
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 from tests.handlers.blocking.feed import feed
 from tests.waiting import until
 

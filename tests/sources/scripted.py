@@ -23,7 +23,7 @@ from pydrm.sources.fetching import Api, FetchedList, Fetcher
 from pydrm.sources.options import SourceOptions
 from pydrm.sources.sync import SourceKind
 from pydrm.system.clock import SystemClock
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 from tests.core.build import Cluster, cluster
 from tests.sources.build import entry
 

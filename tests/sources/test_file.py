@@ -17,7 +17,7 @@ from pydrm.core.state.records.assignments import Condition
 from pydrm.handlers.custom import FunctionKind
 from pydrm.sources.file import FileOrigin
 from pydrm.system.clock import SystemClock
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 from tests.sources.build import detail, entry, ids, manager, run_scenario, state
 from tests.waiting import until
 

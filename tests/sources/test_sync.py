@@ -22,7 +22,7 @@ from pydrm.sources.fetching import FetchedList
 from pydrm.sources.http.origin import HttpOrigin
 from pydrm.system.clock import SystemClock
 from pydrm.system.incremental_free import PART_MAX
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 from tests.core.build import cluster
 from tests.core.timed_cluster import timed_cluster
 from tests.sources.build import entry, run_scenario

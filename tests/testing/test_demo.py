@@ -6,8 +6,8 @@ import argparse
 
 import pytest
 
-from pydrm.testing.demo import add_arguments
-from pydrm.testing.demo_view import Picture, PlainView, rich_view
+from pydrm.testing.demo.run import add_arguments
+from pydrm.testing.demo.view import Picture, PlainView, rich_view
 
 ALL_HELD = Picture(1.0, [("r1", [("a", 1)]), ("r2", [("b", 2)])], [("a", "running", 1), ("b", "running", 1)])
 ONE_UNHELD = Picture(2.0, [("r1", []), ("r2", [("b", 2)])], [("a", "killed", 0), ("b", "running", 1)])

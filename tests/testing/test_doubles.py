@@ -8,7 +8,7 @@ from aiohttp import web
 from pydrm import ConfigurationError, Permanent, Resource
 from pydrm.handlers.custom import kind_of
 from pydrm.system.clock import SystemClock
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 from pydrm.testing.recorded import RecordedHold, recorded_message
 from tests.enum_members import as_members
 from tests.real_kinds.cluster import with_cluster

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from pydrm.testing.node_process import NodeProcess
 from pydrm.testing.processes import ProcessCluster
+from pydrm.testing.processes.node import NodeProcess
 from tests.waiting import PATIENCE_S, wait_until
 
 SETTINGS: dict[str, Any] = {

@@ -12,6 +12,6 @@ def configure_demo(parser: argparse.ArgumentParser) -> None:
 
 
 def run_demo(arguments: argparse.Namespace) -> int:
-    from pydrm.testing.demo import run  # slow: imports most of pydrm
+    from pydrm.testing.demo.run import run  # slow: imports most of pydrm
 
     return run(arguments)

@@ -27,8 +27,8 @@ from pydrm.sources.registry import Sources
 from pydrm.system.clock import SystemClock
 from pydrm.system.log import event
 from pydrm.testing.conformance.checked import Checked, Counterpart
-from pydrm.testing.held import Held
-from pydrm.testing.held_cluster import HeldCluster
+from pydrm.testing.held.cluster import HeldCluster
+from pydrm.testing.held.handle import Held
 
 __all__ = ["ListCounterpart", "check_source"]
 

@@ -18,7 +18,7 @@ from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.from_handler import HandlerDelivery
 from pydrm.system.backoff import Backoff
-from pydrm.testing.held import registry_of
+from pydrm.testing.held.handle import registry_of
 from tests.agent.agent_cluster import LoopClock
 
 BACKOFF_S = 30

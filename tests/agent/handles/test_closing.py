@@ -11,7 +11,7 @@ from pydrm.agent.handles.hooks import HoldHooks
 from pydrm.agent.handles.life_cycle import Phase
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.resource import Resource
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 from tests.agent.handles.handlers import SlowToClose, forever, in_virtual_time, logged_runs, start
 from tests.waiting import until
 

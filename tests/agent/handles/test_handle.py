@@ -16,7 +16,7 @@ from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.resource import Resource
 from pydrm.errors import Permanent, Temporary
 from pydrm.handlers.custom import FunctionKind
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 from tests.agent import agent_cluster
 from tests.agent.handles.handlers import fail_in_task_group, forever, stay_open
 from tests.agent.scripted import Provider, in_virtual_time, raising, responding, working

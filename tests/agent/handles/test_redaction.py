@@ -10,7 +10,7 @@ from aiohttp import web
 
 from pydrm import HttpStream, Message, Resource, ResourceManager
 from pydrm.agent.handles.redaction import without_secrets
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 from tests.agent.handles.handlers import SlowToClose
 from tests.handlers.http_server import site
 from tests.waiting import until

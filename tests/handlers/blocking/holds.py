@@ -10,7 +10,7 @@ from pydrm import Resource
 from pydrm.core.codec import encode_checkpoint
 from pydrm.handlers.custom import kind_of
 from pydrm.system.clock import SystemClock
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 
 
 def held(handler: Callable[[Any], object], *, saves: bool = True, **options: Any) -> Held:

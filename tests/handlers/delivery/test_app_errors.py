@@ -12,7 +12,7 @@ from pydrm.errors import HandlerError
 from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.http_stream.kind import HttpStreamKind
 from pydrm.handlers.websocket.kind import WebsocketKind
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 from tests.handlers.http_server import site
 from tests.waiting import until
 

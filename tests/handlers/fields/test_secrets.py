@@ -29,7 +29,7 @@ from pydrm.handlers.redis.pubsub import RedisPubsubKind
 from pydrm.handlers.redis.stream import RedisStreamKind
 from pydrm.handlers.websocket.kind import WebsocketKind
 from pydrm.system.clock import SystemClock
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 from tests.handlers.http_server import says, site
 from tests.servers import Server, redis_server
 from tests.waiting import until

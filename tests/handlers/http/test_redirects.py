@@ -13,7 +13,7 @@ from pydrm import HttpPoll
 from pydrm.handlers.http.conditional import url_digest
 from pydrm.handlers.http.redirects import Request, follow_redirects, redirected
 from pydrm.handlers.http.response import HttpResponse, RequestFailed
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 from tests.handlers.http_poll.inbox import Inbox
 from tests.handlers.http_server import says, site
 from tests.waiting import until

@@ -16,7 +16,7 @@ from pydrm.handlers.http_poll import scheduler
 from pydrm.handlers.http_poll.kind import HttpPollKind
 from pydrm.handlers.http_poll.response import Response
 from pydrm.system.clock import Clock, SystemClock
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 from tests.handlers.http_server import Site
 
 

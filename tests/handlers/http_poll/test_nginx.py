@@ -8,7 +8,7 @@ import time
 from pathlib import Path
 
 from pydrm.core.state.records.resource import Resource
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 from tests.handlers.http_poll.inbox import Inbox, run_scenario
 from tests.servers import nginx
 from tests.waiting import until

@@ -9,7 +9,7 @@ import pytest
 from aiohttp import web
 
 from pydrm import Temporary
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 from tests.handlers.http_poll.inbox import Inbox, noted, resource
 from tests.handlers.http_server import site
 from tests.virtual_time import run_with_virtual_clock

@@ -22,7 +22,7 @@ from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.http_stream.kind import HttpStreamKind
 from pydrm.system.clock import SystemClock
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 from tests.handlers.http_server import Answer, Site, says, site
 from tests.handlers.proxy_server import Proxy
 from tests.waiting import SteadyLoop, until

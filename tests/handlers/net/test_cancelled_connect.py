@@ -23,8 +23,8 @@ from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.built_in import BuiltIn
 from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.system.clock import SystemClock
-from pydrm.testing.held import Held
-from pydrm.testing.held_cluster import HeldCluster
+from pydrm.testing.held.cluster import HeldCluster
+from pydrm.testing.held.handle import Held
 from tests.handlers.net.closing_server import trust_proxy, upgrade_response
 from tests.handlers.net.deaf_server import RunScenario
 from tests.handlers.self_signed import SelfSigned

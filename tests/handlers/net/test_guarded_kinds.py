@@ -13,7 +13,7 @@ from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.http_poll.kind import HttpPollKind
 from pydrm.handlers.http_stream.kind import HttpStreamKind
 from pydrm.handlers.websocket.kind import WebsocketKind
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 from tests.handlers.http_server import says, site
 from tests.waiting import until
 

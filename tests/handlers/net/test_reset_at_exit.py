@@ -20,8 +20,8 @@ from pydrm.handlers.http.client import HttpClient
 from pydrm.handlers.redis.connection import GuardedConnection
 from pydrm.handlers.redis.server import RedisAddress
 from pydrm.handlers.websocket.kind import WebsocketKind
-from pydrm.testing import held as held_module
-from pydrm.testing.held import Held
+from pydrm.testing.held import handle as held_module
+from pydrm.testing.held.handle import Held
 from tests.handlers.net.deaf_server import Deaf, RunScenario
 from tests.waiting import until
 

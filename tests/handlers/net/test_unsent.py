@@ -25,7 +25,7 @@ from pydrm.handlers.http.client import HttpClient
 from pydrm.handlers.http.response import RequestFailed
 from pydrm.handlers.net.abort import abort
 from pydrm.handlers.websocket.kind import WebsocketKind
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 from tests.handlers.net.deaf_server import Deaf, RunScenario
 from tests.handlers.self_signed import SelfSigned
 from tests.waiting import PATIENCE_S

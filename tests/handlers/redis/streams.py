@@ -13,7 +13,7 @@ from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.redis.stream import BLOCK_S, Entry, RedisStreamKind
 from pydrm.system.clock import SystemClock
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 from tests.servers import Server, redis_server
 
 

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from pydrm import Permanent, Temporary
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 from tests.handlers.redis.streams import add, resource, run_scenario
 from tests.waiting import until
 

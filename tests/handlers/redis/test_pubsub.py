@@ -18,7 +18,7 @@ from pydrm.errors import InvalidResource
 from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.redis.pubsub import ChannelMessage, RedisPubsubKind
 from pydrm.system.clock import SystemClock
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 from tests.servers import Server, redis_cluster_node, redis_server
 from tests.waiting import PATIENCE_S, poll_interval, until
 

@@ -10,7 +10,7 @@ import pytest
 
 from pydrm.handlers.redis.link import RedisLink
 from pydrm.handlers.redis.position import StreamInfo
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 from tests.handlers.redis.streams import add, resource, run_scenario
 from tests.waiting import until
 

@@ -19,7 +19,7 @@ from pydrm.core.state.records.resource import Resource
 from pydrm.errors import InvalidResource, Temporary, Unavailable
 from pydrm.handlers.redis import connection
 from pydrm.handlers.redis.stream import Entry
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 from tests.handlers.redis.streams import Inbox, add, resource, run_scenario
 from tests.servers import Server, redis_cluster_node
 from tests.sources.build import manager

@@ -6,7 +6,7 @@ import attrs
 import pytest
 
 from pydrm.handlers.redis.position import StreamInfo
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 from tests.handlers.redis.streams import add, read, resource, run_scenario
 from tests.waiting import until
 

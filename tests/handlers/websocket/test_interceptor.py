@@ -17,7 +17,7 @@ from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.http.connect_hook import Connect
 from pydrm.handlers.websocket.kind import WebsocketKind
 from pydrm.handlers.websocket.transports.connection import AHEAD_BYTES_MAX
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 from pydrm.testing.recorded import RecordedHold
 from tests.waiting import until
 

@@ -16,7 +16,7 @@ from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.delivery.receiver import spread_age_s
 from pydrm.handlers.websocket.endpoint import Endpoint
 from pydrm.handlers.websocket.kind import WebsocketKind
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 from tests.virtual_time import VirtualTime
 from tests.waiting import PATIENCE_S, until
 

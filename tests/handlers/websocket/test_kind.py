@@ -20,7 +20,7 @@ from pydrm.core.state.records.resource import Resource
 from pydrm.errors import InvalidResource
 from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.websocket.kind import WebsocketKind
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 from pydrm.testing.third_party import ThirdParty
 from tests.handlers.websocket.inbox import Inbox, server
 from tests.waiting import PATIENCE_S, until

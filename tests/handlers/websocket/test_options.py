@@ -25,7 +25,7 @@ from pydrm.core.state.records.resource import Resource
 from pydrm.errors import Fenced, Permanent, Temporary
 from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.websocket.kind import WebsocketKind
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 from tests.handlers.self_signed import SelfSigned
 from tests.waiting import PATIENCE_S, until
 

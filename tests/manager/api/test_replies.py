@@ -14,7 +14,7 @@ import pytest
 from pydrm import Client, Hold, Resource, ResourceManager, Unavailable
 from pydrm.admin import AdminServer
 from pydrm.agent.relay.messages import REPLY_BYTES_MAX, OrderResponse, answer_of, encoded
-from pydrm.testing.node_process import run_cli
+from pydrm.testing.processes.node import run_cli
 from tests.manager.api.senders import Senders, cluster, is_open, run_scenario
 from tests.waiting import PATIENCE_S, until
 

@@ -20,7 +20,7 @@ from pydrm.errors import ConfigurationError
 from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.websocket.kind import WebsocketKind
 from pydrm.handlers.websocket.transports.choice import connect_by
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 from tests.handlers.self_signed import SelfSigned
 from tests.waiting import PATIENCE_S, until
 

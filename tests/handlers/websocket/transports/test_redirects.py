@@ -9,7 +9,7 @@ import pytest
 
 from pydrm import Websocket
 from pydrm.handlers.http.redirects import REDIRECTS_MAX
-from pydrm.testing.held import Held
+from pydrm.testing.held.handle import Held
 from tests.handlers.self_signed import SelfSigned
 from tests.handlers.websocket.inbox import Inbox, server
 from tests.waiting import until

@@ -25,7 +25,7 @@ import attrs
 
 from pydrm.cli.options import add_demo_options as add_arguments
 from pydrm.cli.output.tables import print_table
-from pydrm.testing.demo_view import Picture, PlainView, View, rich_view
+from pydrm.testing.demo.view import Picture, PlainView, View, rich_view
 from pydrm.testing.diary import Diary
 from pydrm.testing.processes import ProcessCluster
 from pydrm.testing.witness import Witness

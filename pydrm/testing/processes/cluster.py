@@ -12,9 +12,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Self
 
-from pydrm.testing.links import Links, _NodeLinks
-from pydrm.testing.node_process import PROGRAM, NodeProcess
 from pydrm.testing.ports import Ports
+from pydrm.testing.processes.links import Links, _NodeLinks
+from pydrm.testing.processes.node import PROGRAM, NodeProcess
 
 __all__ = ["ProcessCluster"]
 

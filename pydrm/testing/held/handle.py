@@ -35,7 +35,7 @@ from pydrm.manager.manager import ResourceManager
 from pydrm.system.backoff import Backoff
 from pydrm.system.clock import SystemClock
 from pydrm.system.tasks import create_lazy_task
-from pydrm.testing.held_cluster import HeldCluster, discarding_store
+from pydrm.testing.held.cluster import HeldCluster, discarding_store
 
 __all__ = ["Held", "until"]
 

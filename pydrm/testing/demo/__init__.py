@@ -1,0 +1,1 @@
+"""`pydrm demo`: its scenario and its output."""
