@@ -7,7 +7,7 @@ import pytest
 from aiohttp import web
 
 from pydrm import HttpPoll, Resource, Temporary, Webhook
-from pydrm.handlers.fields.hook_values import checked_headers
+from pydrm.handlers.http.hook_values import checked_headers
 from pydrm.handlers.webhook.kind import WebhookKind
 from pydrm.handlers.webhook.subscription import key_of, signature
 from tests.enum_members import as_members, as_subclasses

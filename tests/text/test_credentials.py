@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from pydrm.handlers.fields.hook_values import HookSecrets
 from pydrm.handlers.fields.secrets import Secrets
+from pydrm.handlers.http.hook_values import HookSecrets
 from pydrm.text.credentials import LaterSecrets, SentSecrets, keywords_in, possible_secrets
 
 FIRST, RENEWED = "first-4f1d8a6b93c07e25", "renewed-7c1e94b0d25a6f38"

@@ -11,7 +11,6 @@ import attrs
 from pydrm.errors import Temporary
 from pydrm.handlers.fields.address_guard import ADDRESS_GUARD, AddressGuard
 from pydrm.handlers.fields.checkpoint import PositionPath, in_url_with_checkpoint, position_of
-from pydrm.handlers.fields.hook_values import checked_headers, checked_max_age
 from pydrm.handlers.fields.reader import (
     FieldReader,
     InvalidField,
@@ -25,11 +24,12 @@ from pydrm.handlers.fields.reader import (
     url,
     whole_number,
 )
-from pydrm.handlers.fields.request import body, request_of
 from pydrm.handlers.fields.route import ROUTE_FIELDS, Route
 from pydrm.handlers.fields.table import FieldTable, strict
 from pydrm.handlers.http.connect_hook import Connect
+from pydrm.handlers.http.hook_values import checked_headers, checked_max_age
 from pydrm.handlers.http.redirects import Request
+from pydrm.handlers.http.request_template import body, request_of
 from pydrm.text.plain_values import plain
 
 MAY_HOLD_SECRETS = ("url", "headers", "body", "proxy")

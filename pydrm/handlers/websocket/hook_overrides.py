@@ -11,8 +11,8 @@ from websockets.uri import WebSocketURI
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.errors import Temporary
-from pydrm.handlers.fields.hook_values import checked_headers, checked_max_age
 from pydrm.handlers.http.connect_hook import Connect
+from pydrm.handlers.http.hook_values import checked_headers, checked_max_age
 from pydrm.handlers.websocket.endpoint import Endpoint, message_text, url_parts
 
 

@@ -9,7 +9,7 @@ from aiohttp import web
 
 from pydrm import Resource, Unavailable, Webhook, Websocket
 from pydrm.core.state.records import events
-from pydrm.manager.lifecycle.backpressure import ADDRESSES_MAX, WAITING_MAX
+from pydrm.manager.backpressure import ADDRESSES_MAX, WAITING_MAX
 from tests.matrix.third_party import SIGNING_KEY
 from tests.real_kinds.cluster import with_cluster
 
