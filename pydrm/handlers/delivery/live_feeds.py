@@ -53,7 +53,7 @@ class Drop(Enum):
     BAD_DATA = "the error blames its data"
     ONLY_SOME_FAIL = "other messages have worked despite that error"
     ENDANGERS_OTHERS = "a longer wait could lose later messages"
-    TIMED_OUT = "its retries would take over two minutes"
+    TIMED_OUT = "it has been retried for two minutes"
     CLOSING = "its connection is being closed"
     LOST_SEND = "its connection is lost"
 
@@ -67,7 +67,7 @@ class LiveFailure:
         errors: The type of its error, or those in its group.
         blames_server: Whether the callback has named the third party as the origin. The message is then the server's
             complaint, and won't change.
-        waited_s: How long the message would have waited by its next call.
+        waited_s: How long the message has been retried.
         follows_success: Whether the callback has returned since its previous error.
         has_successor: Whether another message may be waiting behind it.
         endangers_others: Whether the connection is lost, the queue fills up, or a close is waiting for it.
@@ -123,6 +123,11 @@ def decide_drop(history: History, failure: LiveFailure) -> tuple[Drop | None, Hi
     if failure.is_last_chance:
         return Drop.CLOSING, history
     return None, history
+
+
+def time_left_s(waited_s: float) -> float:
+    """Return the longest delay for a message that has waited *waited_s*. Its last call comes after that."""
+    return max(RETRIES_S - waited_s, 0.0)
 
 
 def is_outage(error: ErrorType) -> bool:

@@ -151,6 +151,18 @@ async def test_message_that_always_fails_does_not_end_the_feed(cluster, error):
     assert (feed.handled, failures(feed)) == (TEN[1:], 1)
 
 
+@with_cluster
+async def test_long_delay_waits_for_an_outage_as_long_as_other_errors(cluster, monkeypatch):
+    monkeypatch.setattr("pydrm.handlers.delivery.live_feeds.RETRIES_S", 8)
+    back_at = cluster.clock.now() + 14
+    feed = await start(cluster, Temporary("throttled", delay=600), lambda data: cluster.clock.now() < back_at)
+
+    await feed.send(TEN)
+
+    await asyncio.sleep(20)
+    assert (feed.handled, failures(feed)) == (TEN[1:], 1)
+
+
 @pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("danger", ["stop", "overlapping move", "lost connection", "full queue"])
 @with_cluster
