@@ -10,7 +10,8 @@ pings go unanswered and a lost connection isn't replaced, so it would cost the l
     is unknown                      after `RETRIES_S`, or as soon as the wait endangers later messages
 
 The next message then shows what an unknown error meant. If it works, that error blames the data from now on, or a
-frequent one would keep the feed behind. If it fails too, there is an outage, and it gets the full time.
+frequent one would keep the feed behind. If it fails too, there is an outage, and it gets the full time. An error that
+was blamed counts as unknown again while it fails every message.
 
 See decision 0018 for the simpler rules that lose more.
 """
@@ -25,6 +26,9 @@ from pydrm.errors import ConfigurationError
 
 # A longer outage costs each live feed one message per such period.
 RETRIES_S = 120.0
+
+# After so many messages in a row, a blamed error may be an outage. Even a frequent bug rarely causes such a run.
+BLAMED_IN_A_ROW_MAX = 10
 
 # Libraries define their own classes, so these are matched by name. Database drivers and ORMs follow PEP 249, except for
 # asyncpg and pymongo, and redis-py has its own ConnectionError and TimeoutError. A missing name only costs a delay.
@@ -92,11 +96,13 @@ class History:
         blamed: The unknown errors that only some messages cause.
         suspects: The unknown errors of the message that was just dropped. The next call decides about them.
         is_outage: Whether no call has worked since a message was dropped after a wait.
+        blamed_in_a_row: How many messages were dropped for a blamed error since a call last worked.
     """
 
     blamed: frozenset[ErrorType] = frozenset()
     suspects: frozenset[ErrorType] = frozenset()
     is_outage: bool = False
+    blamed_in_a_row: int = 0
 
 
 def decide_drop(history: History, failure: LiveFailure) -> tuple[Drop | None, History]:
@@ -109,13 +115,13 @@ def decide_drop(history: History, failure: LiveFailure) -> tuple[Drop | None, Hi
     doubtful = {error for error in failure.errors if not _blames_data(error)}
     if failure.blames_server or not doubtful:
         return Drop.BAD_DATA, history
-    if doubtful <= history.blamed:
-        return Drop.ONLY_SOME_FAIL, history
+    if doubtful <= history.blamed and history.blamed_in_a_row < BLAMED_IN_A_ROW_MAX:
+        return Drop.ONLY_SOME_FAIL, attrs.evolve(history, blamed_in_a_row=history.blamed_in_a_row + 1)
 
     unknown = frozenset(error for error in doubtful if not is_outage(error))
     # On a quiet feed, the next message proves nothing, because an outage may have ended before it arrives.
     suspects = unknown if failure.has_successor else frozenset()
-    after_wait = History(history.blamed, suspects, is_outage=True)
+    after_wait = attrs.evolve(history, suspects=suspects, is_outage=True)
     if failure.waited_s >= RETRIES_S:
         return Drop.TIMED_OUT, after_wait
     if unknown and failure.endangers_others and not history.is_outage:

@@ -87,6 +87,15 @@ def test_unknown_error_is_blamed_if_the_waiting_message_works(error, has_success
     assert drops(first, failure(error, follows_success=True)) == [Drop.TIMED_OUT, again]
 
 
+def test_blamed_error_that_fails_every_message_is_waited_out():
+    blame = [failure(SdkError, waited_s=RETRIES_S), failure(SdkError, follows_success=True)]
+    outage = [failure(SdkError)] * 10 + [failure(SdkError, waited_s=RETRIES_S), failure(SdkError)]
+
+    decided = drops(*blame, *outage, failure(SdkError, follows_success=True))
+
+    assert decided[1:] == [*[Drop.ONLY_SOME_FAIL] * 10, None, Drop.TIMED_OUT, None, Drop.ONLY_SOME_FAIL]
+
+
 def test_last_chance_drops_without_blame():
     last = failure(SdkError, is_last_chance=True)
 
