@@ -32,7 +32,9 @@ BLAMED_IN_A_ROW_MAX = 10
 
 # Libraries define their own classes, so these are matched by name. Database drivers and ORMs follow PEP 249, except for
 # asyncpg and pymongo, and redis-py has its own ConnectionError and TimeoutError. A missing name only costs a delay.
-_OUTAGES = frozenset({"Temporary", "ConnectionError", "TimeoutError", "InterfaceError", "OperationalError"})
+_OUTAGES = frozenset(
+    {"Temporary", "Unavailable", "ConnectionError", "TimeoutError", "InterfaceError", "OperationalError"}
+)
 _CONSTRAINTS = frozenset({"IntegrityError", "IntegrityConstraintViolationError", "DuplicateKeyError"})
 _REJECTED_DATA = _CONSTRAINTS | {"DataError"}
 

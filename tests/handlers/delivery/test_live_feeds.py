@@ -9,7 +9,7 @@ import ssl
 import psycopg
 import pytest
 
-from pydrm import ConfigurationError, Permanent, Reconnect, Temporary
+from pydrm import ConfigurationError, Permanent, Reconnect, Temporary, Unavailable
 from pydrm.handlers.delivery.live_feeds import RETRIES_S, Drop, History, LiveFailure, decide_drop
 from tests.handlers.delivery.feed import Feed
 from tests.real_kinds.cluster import with_cluster
@@ -58,7 +58,7 @@ def test_error_that_may_be_an_outage_is_retried_for_a_limited_time(errors):
     assert drops(*(failure(*errors, waited_s=one) for one in waits)) == [None, None, Drop.TIMED_OUT]
 
 
-@pytest.mark.parametrize("error", [ConnectionError, TimeoutError, Temporary, psycopg.OperationalError])
+@pytest.mark.parametrize("error", [ConnectionError, TimeoutError, Temporary, Unavailable, psycopg.OperationalError])
 def test_outage_is_waited_out_although_the_queue_fills(error):
     assert drops(failure(error, endangers_others=True)) == [None]
 
