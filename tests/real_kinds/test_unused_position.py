@@ -186,6 +186,30 @@ async def test_feed_that_sends_no_position_delivers_its_queue_and_counts_the_res
     assert (len(feed.handled), feed.dropped) == (1 + 7, 3)
 
 
+async def logs_in(connect):
+    await connect.open()
+
+
+@pytest.mark.parametrize("hook", [as_generator, logs_in])
+@with_cluster
+async def test_queue_is_delivered_if_a_hook_that_could_send_the_position_ignores_it(cluster, hook):
+    class Unsent(Feed):
+        def _register(self, drm):
+            super()._register(drm)
+            drm.on_connect("hook")(hook)
+
+    feed = await Unsent(cluster, work_s=0.3).start(checkpoint_field="n", on_connect="hook")
+    fields = dict(feed.drm.get("r").fields)
+    fields["url"] = fields["url"].partition("?")[0]
+    await feed.drm.add(Resource("r", kind="websocket", version=2, **fields))
+    await asyncio.sleep(2)
+    await feed.send(b'{"n": %d}' % n for n in range(10))
+
+    await feed.drm.stop()
+
+    assert len(feed.handled) == 10
+
+
 @pytest.mark.parametrize(("field", "warnings"), [("sequence", 1), ("n", 0)])
 @with_cluster
 async def test_field_that_no_message_has_is_reported_once(cluster, field, warnings):
