@@ -6,8 +6,11 @@ pings go unanswered and a lost connection isn't replaced, so it would cost the l
 
     the error                       the message is dropped
     blames the data                 at once
-    reports an outage               after `RETRIES_S`, because one message can also time out for ever
-    is unknown                      after `RETRIES_S`, or as soon as the wait endangers later messages
+    reports an outage               after `RETRIES_S`, or as soon as the connection is lost
+    is unknown                      after `RETRIES_S`, or as soon as the wait endangers later messages in any way
+
+Even a timeout is no proof of an outage, because one message can time out for ever. So a feed that has lost its
+connection, and misses everything while it waits, gives up one message to find out.
 
 The next message then shows what an unknown error meant. If it works, that error blames the data from now on, or a
 frequent one would keep the feed behind. If it fails too, there is an outage, and it gets the full time. An error that
@@ -76,7 +79,8 @@ class LiveFailure:
         waited_s: How long the message has been retried.
         follows_success: Whether the callback has returned since its previous error.
         has_successor: Whether another message may be waiting behind it.
-        endangers_others: Whether the connection is lost, the queue fills up, or a close is waiting for it.
+        endangers_others: Whether the queue fills up, or a close is waiting for it.
+        is_disconnected: Whether the connection is lost.
         is_last_chance: Whether the connection is being closed, so that no retry would follow.
     """
 
@@ -86,6 +90,7 @@ class LiveFailure:
     follows_success: bool = False
     has_successor: bool = True
     endangers_others: bool = False
+    is_disconnected: bool = False
     is_last_chance: bool = False
 
 
@@ -126,7 +131,8 @@ def decide_drop(history: History, failure: LiveFailure) -> tuple[Drop | None, Hi
     after_wait = attrs.evolve(history, suspects=suspects, is_outage=True)
     if failure.waited_s >= RETRIES_S:
         return Drop.TIMED_OUT, after_wait
-    if unknown and failure.endangers_others and not history.is_outage:
+    is_urgent = failure.is_disconnected or (bool(unknown) and failure.endangers_others)
+    if is_urgent and not history.is_outage:
         return Drop.ENDANGERS_OTHERS, after_wait
     if failure.is_last_chance:
         return Drop.CLOSING, history

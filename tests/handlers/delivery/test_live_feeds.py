@@ -63,6 +63,13 @@ def test_outage_is_waited_out_although_the_queue_fills(error):
     assert drops(failure(error, endangers_others=True)) == [None]
 
 
+@pytest.mark.parametrize("error", [TimeoutError, SdkError])
+def test_lost_connection_costs_an_outage_one_message(error):
+    urgent = failure(error, is_disconnected=True)
+
+    assert drops(failure(error), urgent, urgent, urgent) == [None, Drop.ENDANGERS_OTHERS, None, None]
+
+
 def test_unknown_error_endangers_others_once_and_then_counts_as_an_outage():
     urgent = failure(SdkError, endangers_others=True)
 
@@ -191,6 +198,17 @@ async def test_unknown_error_does_not_cost_the_later_messages(cluster, danger):
 
     await asyncio.sleep(6)
     assert (feed.handled, counts.callback_failures, feed.dropped) == ([1, 2, 3, 4, 6, 7, 8, 9], 2, 0)
+
+
+@with_cluster
+async def test_message_that_always_times_out_does_not_keep_the_feed_disconnected(cluster):
+    feed = await start(cluster, TimeoutError, lambda data: data == 0)
+    await feed.send(TEN)
+
+    feed.connections[0].abort()
+
+    await asyncio.sleep(10)
+    assert (feed.handled, failures(feed), len(feed.connections)) == (TEN[1:], 1, 2)
 
 
 @pytest.mark.parametrize("callback", ["default", "retry"])
