@@ -8,7 +8,7 @@ the redis package.
 from __future__ import annotations
 
 import contextlib
-from functools import lru_cache
+from functools import cache, lru_cache
 from importlib.util import find_spec
 
 import attrs
@@ -175,5 +175,7 @@ class Moved(CommandRefused):
         return attrs.evolve(requested, host=self.host or requested.host, port=self.port, sentinels=None)
 
 
+# Cached because the search of the file system costs more than the rest of validating a resource.
+@cache
 def is_installed() -> bool:
     return find_spec("redis") is not None

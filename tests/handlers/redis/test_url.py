@@ -9,6 +9,7 @@ import pytest
 from pydrm import InvalidResource, Resource
 from pydrm.handlers.fields.reader import FieldReader
 from pydrm.handlers.fields.route import Route
+from pydrm.handlers.redis import server
 from pydrm.handlers.redis.server import RedisAddress, Sentinels, url_warnings
 from tests.handlers.net.fields import read
 from tests.sources.build import manager
@@ -28,6 +29,18 @@ def test_url_is_parsed_like_redis_py_does(url: str) -> None:
 
     assert ours.database == theirs.get("db", 0)
     assert (ours.username, ours.password) == (theirs.get("username", ""), theirs.get("password", ""))
+
+
+def test_resources_share_a_literal_url_but_not_a_template_or_their_fields() -> None:
+    assert [address("redis://h/1", password=password).password for password in "pq"] == ["p", "q"]
+    assert [address("redis://h/{n}", n=number).database for number in (1, 2)] == [1, 2]
+
+
+def test_package_is_not_searched_for_each_resource(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert server.is_installed()
+    monkeypatch.setattr(server, "find_spec", lambda name: None)
+
+    assert server.is_installed()
 
 
 def test_fields_take_precedence_over_options() -> None:
