@@ -203,6 +203,7 @@ def test_value_that_is_a_part_of_the_url_is_sent_as_written(url, value, sent):
         ({"body": '{{"a": {v}}}'}, "btc", "is not JSON; if it is text, put it between quotes"),
         ({"body": '{{"a": {v}}}'}, "1,2", "is not JSON"),
         ({"body": '<a b="{v}"/>'}, 'c" d="', "is between quotes and has one itself"),
+        ({"body": '42["join","{v}","lobby"]'}, "a\\", "is between quotes and ends with a backslash"),
     ],
 )
 def test_add_rejects_an_ambiguous_value_but_a_holder_sends_it(fields, value, message):
