@@ -44,7 +44,7 @@ WORDS = """
     country county court decade delivered delivery_id form formal internal leaders max_players max_rate message
     min_interval open_time order order_id patents protocol readers request response secret_id secure shard share shared
     stars started state stats stream subscribed subscriber subscriber_id subscribers surname teams topic upstream url2
-    urls user_name
+    urls user_name Budget budget_ms height overlay part Priority required weights
 """
 
 
@@ -95,6 +95,10 @@ def test_a_slip_of_one_character_is_a_typo_if_it_resembles_the_field(kind: Any) 
         (HttpPoll, "timeout_ms", "timeout"),
         (HttpPoll, "interval_s", "interval"),
         (HttpPoll, "intervall", "interval"),
+        (HttpPoll, "require", "requires"),
+        (HttpPoll, "buget", "budget"),
+        (Websocket, "give_up_afer", "give_up_after"),
+        (Websocket, "wieght", "weight"),
         (RedisStream, "cuont", "count"),
         (RedisPubsub, "pattern", "patterns"),
     ],
