@@ -20,6 +20,10 @@ def test_byte_order_mark_decides(saved, named):
         ("utf-8", "us-ascii", "größe €"),
         ("cp1252", "ISO-8859-1", "größe €"),
         ("cp850", "cp850", "größe"),
+        ("shift_jis", "Shift_JIS", "東京\u301c大阪"),
+        ("gb2312", "gb2312", "北京\u30fb上海"),
+        ("iso2022_kr", "ISO-2022-KR", "서울"),
+        ("cp874", "dos-874", "ไทย"),
         ("utf-8", "utf_8_sig", "größe"),
     ],
 )
