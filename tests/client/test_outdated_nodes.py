@@ -79,3 +79,19 @@ def test_change_is_confirmed_although_queries_still_raise():
         [view] = Client(url).add(Resource("b\N{CYRILLIC SMALL LETTER A}t", kind="websocket"))
 
     assert view.state == "open"
+
+
+@pytest.mark.parametrize("error", [NotLoaded, CutOff])
+def test_dry_run_compares_with_the_last_state_but_a_client_does_not(error, tmp_path, capsys):
+    config = tmp_path / "a.toml"
+    config.write_text('[[pydrm.resources]]\nid = "old"\nkind = "websocket"\nurl = "ws://127.0.0.1:9000/"\n')
+
+    with served(outdated(error, has_state=False)) as empty, served(outdated(error)) as url:
+        assert main(["apply", str(config), "--dry-run", "--admin", f"{empty},{url}"]) == Exit.OK
+        shown = capsys.readouterr()
+        assert shown.out == "changed  old: url\n"
+        assert shown.err.startswith("no quorum: showing the last state")
+
+        assert main(["apply", str(config), "--dry-run", "--admin", empty]) == Exit.NO_MAJORITY
+        with pytest.raises(Unavailable, match="outdated"):
+            Client(url).compare(Resource("old", kind="websocket"))
