@@ -209,6 +209,7 @@ def test_old_voters_that_boot_after_a_recovery_exit(cluster: SimulatedCluster):
 
     assert failures(cluster).keys() == {"a", "b"}
     assert "c belongs to the new one. To join it, move this node's data_dir aside" in failures(cluster)["a"]
+    assert "keep it from restarting: old voters that start while c is down" in failures(cluster)["a"]
     assert held_on(cluster, "c") == RESOURCES
     assert cluster.verify() == []
 
@@ -249,7 +250,7 @@ def test_mistaken_recovery_stops_only_voters_that_restart_and_can_be_undone():
         cluster.start("a")
         cluster.run(0.5)
         assert failures(cluster).keys() == {"a"}
-        assert "undo it: stop c and the rest of the new cluster, and start this node again" in failures(cluster)["a"]
+        assert "undo it: stop c and the rest of the new cluster, reset any fencing tokens" in failures(cluster)["a"]
 
         cluster.wipe("c")
         cluster.start("a")
