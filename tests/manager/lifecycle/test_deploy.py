@@ -192,6 +192,29 @@ def test_change_at_run_time_outlasts_an_edit(cluster: SimulatedCluster, caplog: 
 
 
 @pytest.mark.slow
+def test_node_that_is_cut_off_during_an_edit_does_not_undo_a_later_change() -> None:
+    with SimulatedCluster(1, workers=1, settings={"resources": OLD}) as cluster:
+        cluster.run(2.0)
+        deploy(cluster, ["a", "b", "w1"], NEW, applies=False)
+        state = cluster.nodes["w1"].state
+        assert state is not None
+        cluster.stop("c")
+        while state.nodes["c"].is_alive:
+            cluster.run(0.005)
+
+        # To w1, the edit is now due, and stays so.
+        cluster.partition(["w1"], ["a", "b", "c"])
+        cluster.run(0.6)
+        cluster.add(mine := Resource("changed", kind="held", version=9), via="b")
+        cluster.run(0.4)
+        assert state.records["changed"].definition.configured
+        cluster.heal()
+        cluster.run(4.0)
+
+        assert manager(cluster).get("changed") == mine
+
+
+@pytest.mark.slow
 def test_node_with_its_own_list_does_not_block_the_nodes_with_the_setting() -> None:
     with SimulatedCluster(1, nodes=1, workers=1, settings={"resources": OLD}) as cluster:
         cluster.run(2.0)
