@@ -209,9 +209,24 @@ def test_old_voters_that_boot_after_a_recovery_exit(cluster: SimulatedCluster):
 
     assert failures(cluster).keys() == {"a", "b"}
     assert "c belongs to the new one. To join it, move this node's data_dir aside" in failures(cluster)["a"]
-    assert "keep it from restarting: old voters that start while c is down" in failures(cluster)["a"]
     assert held_on(cluster, "c") == RESOURCES
     assert cluster.verify() == []
+
+
+def test_old_voters_that_have_exited_stay_down_while_the_recovered_node_restarts(cluster: SimulatedCluster):
+    """A service manager restarts them in a loop, so they would find only each other."""
+    recover_c(cluster)
+    for name in "ab":
+        cluster.start(name)
+    cluster.run(2 * TTL_S)
+
+    cluster.kill("c")
+    for name in "ab":
+        cluster.start(name)
+    cluster.run(2 * TTL_S)
+
+    assert cluster.third_party.held() == {}
+    assert "/data/replaced keeps this node from starting: `pydrm recover` has" in failures(cluster)["a"]
 
 
 def test_voter_of_the_first_cluster_exits_after_a_second_recovery_from_another_node(cluster: SimulatedCluster):
@@ -251,8 +266,10 @@ def test_mistaken_recovery_stops_only_voters_that_restart_and_can_be_undone():
         cluster.run(0.5)
         assert failures(cluster).keys() == {"a"}
         assert "undo it: stop c and the rest of the new cluster, reset any fencing tokens" in failures(cluster)["a"]
+        assert "delete the file 'replaced' in this node's data_dir" in failures(cluster)["a"]
 
         cluster.wipe("c")
+        cluster.nodes["a"].host.disk.remove(Path("/data/replaced"))
         cluster.start("a")
         cluster.settle()
         assert ([*cluster.third_party.held()], cluster.verify()) == (["later"], [])

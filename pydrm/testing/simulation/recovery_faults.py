@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from pathlib import Path
 
+from pydrm.engine.disk.data_directory import REPLACED
 from pydrm.engine.disk.recovery import Recovered, recover
 from pydrm.testing.simulation.voter_faults import VoterFaults
 
@@ -57,6 +58,7 @@ class RecoveryFaults(VoterFaults):
             if not cluster.nodes[name].host.alive:
                 cluster._judge.object(f"{name} has exited after the recovery of {mistaken}, although it had quorum")
         cluster.wipe(mistaken)
+        cluster.nodes[restarted].host.disk.remove(Path("/data") / REPLACED)
         for name in cluster.nodes:
             cluster.start(name)
         cluster.run(2.0)
