@@ -391,10 +391,15 @@ def test_an_empty_variable_is_ignored_if_something_else_has_the_setting(tmp_path
     assert Config.load(None, {**empty, "PYDRM_PEERS": "", "PYDRM_DISCOVER": ""}, **voter()).peers == PEERS
 
 
-@pytest.mark.parametrize("variables", [{}, {"PYDRM_PEERS": ","}])
-def test_bind_without_peers_is_rejected(variables: dict[str, str]) -> None:
+def test_bind_without_peers_is_rejected() -> None:
     with pytest.raises(ConfigurationError, match="bind: is set without peers"):
-        Config.load(None, variables, cluster="orders", node="a", bind=PEERS["a"])
+        Config.load(cluster="orders", node="a", bind=PEERS["a"])
+
+
+@pytest.mark.parametrize("peers", [",", " , ,", '","'])
+def test_peers_that_are_only_commas_are_rejected(peers: str) -> None:
+    with pytest.raises(ConfigurationError, match="PYDRM_PEERS: is empty"):
+        Config.load(None, {"PYDRM_PEERS": peers}, cluster="orders", node="a")
 
 
 def test_a_sole_voter_can_list_itself() -> None:
