@@ -16,7 +16,7 @@ import contextlib
 
 from aiohttp import WSMsgType, web
 
-from pydrm import HttpSource, Message, ResourceManager
+from pydrm import HttpSource, Message, ResourceManager, Unavailable
 
 NAMES = ("one", "two", "three", "four", "five", "six")
 
@@ -57,7 +57,10 @@ async def print_held(drm: ResourceManager, node: str) -> None:
     """Print the resources that *node* holds, whenever they change."""
     before = None
     while True:
-        held = [row["id"] for row in drm.resources() if row["holder"] == node and row["kind"] == "websocket"]
+        try:
+            held = [row["id"] for row in drm.resources() if row["holder"] == node and row["kind"] == "websocket"]
+        except Unavailable:  # without quorum, a node holds nothing
+            held = []
         if held != before:
             print(f"{node} holds {len(held)}: {' '.join(held)}", flush=True)
         before = held
