@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
-
 from pydrm.errors import Unavailable
 from pydrm.system.clock import Clock
 
@@ -19,16 +16,14 @@ class Calls:
         self._count = 0
         self.is_closed = False
 
-    @contextmanager
-    def admit(self) -> Iterator[None]:
+    def __enter__(self) -> None:
         """Count a call for the duration of the block. Raises Unavailable with `unsent` after `close`."""
         if self.is_closed:
             raise stopping("nothing was sent")
         self._count += 1
-        try:
-            yield
-        finally:
-            self._count -= 1
+
+    def __exit__(self, *error: object) -> None:
+        self._count -= 1
 
     async def close(self, clock: Clock, timeout_s: float = FINISH_TIMEOUT_S) -> None:
         """Reject new calls, and wait briefly for the others, whose outcome would be unknown once the engine stops."""
