@@ -280,3 +280,16 @@ async def test_event_waits_for_the_first_list_after_a_late_protocol(cluster, mon
     drm = await starting
 
     await assert_unsent(drm.publish("orders", 1, timeout=2), "first list of the source 'hooks'")
+
+
+@with_cluster
+async def test_event_waits_for_the_first_list_if_the_start_waits_for_no_protocol(cluster, monkeypatch):
+    """As when a voter joins late. The old protocol doesn't record the list."""
+    monkeypatch.setattr(upgrade.UpgradeWait, "due", lambda *_: None)
+    shop = Shop(cluster, "hangs")
+    drm = await shop.start(first_token=1)
+
+    await assert_unsent(drm.publish("orders", 1, timeout=2), "first list of the source 'hooks'")
+    shop.database = "works"
+
+    assert (await drm.publish("orders", 1)).matched == 1
