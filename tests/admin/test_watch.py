@@ -12,7 +12,8 @@ from typing import Any
 import aiohttp
 import pytest
 
-from pydrm.admin import AdminServer, watch
+from pydrm.admin import AdminServer
+from pydrm.admin.routes import watch
 from pydrm.core.state.records.resource import Resource
 from tests.admin.fake_manager import FakeManager
 
