@@ -34,7 +34,8 @@ async def main() -> int:
                 await demo.set_symbols(*symbols)
                 holders = await demo.holders()
                 print(f"{' and '.join(holders)} record {', '.join(symbols)}", flush=True)
-            await demo.catch_up()
+            # The first trades of a symbol have reached only one node, whose buffer would die with it.
+            await demo.store_all_trades()
             print(f"kill -9 {holders[0]}", flush=True)
             demo.nodes[holders[0]].kill()
             print(f"{' and '.join(await demo.holders(without=holders[0]))} continue", flush=True)
@@ -124,6 +125,13 @@ class Demo:
         query = "select 1 from trades, news where symbol = ? and id = ? and seq = ?"
         async with asyncio.timeout(TIMEOUT_S):
             while not await self.database.query(query, symbol, id, seq):  # noqa: ASYNC110 (other processes write)
+                await asyncio.sleep(0.1)
+
+    async def store_all_trades(self) -> None:
+        """Wait until every trade so far is stored."""
+        sent = set(self.exchange.trades)
+        async with asyncio.timeout(TIMEOUT_S):
+            while sent - set(await self.database.query("select * from trades")):  # noqa: ASYNC110 (others write)
                 await asyncio.sleep(0.1)
 
     async def finish(self) -> None:
