@@ -6,10 +6,10 @@ pings go unanswered and a lost connection isn't replaced, so it would cost the l
 
     the error                       the message is dropped
     blames the data                 at once
-    reports an outage               after `RETRIES_S`, or as soon as the connection is lost
+    reports an outage               after `RETRIES_S`; for a timeout, also as soon as the connection is lost
     is unknown                      after `RETRIES_S`, or as soon as the wait endangers later messages in any way
 
-Even a timeout is no proof of an outage, because one message can time out for ever. So a feed that has lost its
+A timeout is no proof of an outage, because one message can time out for ever. So a feed that has lost its
 connection, and misses everything while it waits, gives up one message to find out.
 
 The next message then shows what an unknown error meant. If it works, that error blames the data from now on, or a
@@ -38,6 +38,7 @@ BLAMED_IN_A_ROW_MAX = 10
 _OUTAGES = frozenset(
     {"Temporary", "Unavailable", "ConnectionError", "TimeoutError", "InterfaceError", "OperationalError"}
 )
+_TIMEOUTS = frozenset({"TimeoutError"})
 _CONSTRAINTS = frozenset({"IntegrityError", "IntegrityConstraintViolationError", "DuplicateKeyError"})
 _REJECTED_DATA = _CONSTRAINTS | {"DataError"}
 
@@ -131,7 +132,10 @@ def decide_drop(history: History, failure: LiveFailure) -> tuple[Drop | None, Hi
     after_wait = attrs.evolve(history, suspects=suspects, is_outage=True)
     if failure.waited_s >= RETRIES_S:
         return Drop.TIMED_OUT, after_wait
-    is_urgent = failure.is_disconnected or (bool(unknown) and failure.endangers_others)
+    if unknown:
+        is_urgent = failure.is_disconnected or failure.endangers_others
+    else:
+        is_urgent = failure.is_disconnected and any(_has_name(error, _TIMEOUTS) for error in doubtful)
     if is_urgent and not history.is_outage:
         return Drop.ENDANGERS_OTHERS, after_wait
     if failure.is_last_chance:

@@ -63,6 +63,11 @@ def test_outage_is_waited_out_although_the_queue_fills(error):
     assert drops(failure(error, endangers_others=True)) == [None]
 
 
+@pytest.mark.parametrize("error", [ConnectionError, Temporary, psycopg.OperationalError])
+def test_certain_outage_is_waited_out_although_the_connection_is_lost(error):
+    assert drops(failure(error, is_disconnected=True)) == [None]
+
+
 @pytest.mark.parametrize("error", [TimeoutError, SdkError])
 def test_lost_connection_costs_an_outage_one_message(error):
     urgent = failure(error, is_disconnected=True)
