@@ -146,7 +146,7 @@ def test_every_node_shows_who_participates_and_why_others_do_not():
 
     for name in ("a", "w2"):
         assert states(cluster, name) == dict.fromkeys("abc", "active") | {
-            "w1": "it is off, or the node runs an older release",
+            "w1": "it is off on that node",
             "w2": "it has the custom kind 'held', and fast_takeover is not \"always\"",
             "w3": "signed TCP segments do not get through; a NAT, proxy or firewall may be in between",
         }

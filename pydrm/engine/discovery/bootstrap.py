@@ -159,7 +159,7 @@ def can_elect(members: Collection[ReplicaStatus]) -> bool:
         return 2 * sum(voter.name in names for voter in voters) > len(voters)
 
     def is_behind(candidate: ReplicaStatus) -> bool:
-        return any(one.committed > candidate.log_end[1] for one in members if one.revision >= candidate.revision)
+        return any(one.applied > candidate.log_end[1] for one in members if one.revision >= candidate.revision)
 
     # A candidate counts by its own list, and never learns of a change that only a spare has applied.
     candidates = [one for one in members if one.node in {voter.name for voter in one.voters}]

@@ -181,7 +181,7 @@ def lacks_committed(raft: Raft, revision: int, other: ReplicaStatus) -> bool:
     """
     if other.revision < revision or not revision or raft.applied < raft.commit_index:
         return False
-    if other.committed > raft.applied + raft.backlog:
+    if other.applied > raft.applied + raft.backlog:
         return True
     return other.revision > revision and other.revision > revision + raft.pending_changes
 

@@ -11,7 +11,6 @@ from pydrm.core.codec import encode_entry, encode_request
 from pydrm.core.commands.request import Request
 from pydrm.core.commands.settings import ConfirmLog, RaiseProtocol
 from pydrm.core.decide.protocol import PROTOCOL
-from pydrm.core.state.records.settings import Voter
 from pydrm.core.state.state import State
 from pydrm.engine.disk.entries import NO_OP, REGULAR
 from pydrm.engine.disk.journal import Journal
@@ -127,7 +126,6 @@ def test_leader_of_an_earlier_term_reaches_raft_so_that_it_steps_down():
         ({"revision": 3, "applied": 99}, 0, False),  # it may be an old copy itself
         ({"revision": 5, "applied": 12}, 1, False),
         ({"revision": 5, "applied": 12}, 0, True),
-        ({"revision": 4, "voters": (Voter("b", "b", "", confirmed=13),)}, 0, True),  # from 0.3.0
     ],
 )
 def test_lacks_committed(theirs: dict, pending: int, lacks: bool):
