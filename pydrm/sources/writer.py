@@ -24,7 +24,15 @@ from pydrm.core.state.records.resource import Resource
 from pydrm.core.state.responses import Done, Reason
 from pydrm.errors import Fenced, Unavailable
 from pydrm.handlers.kept_positions import warn_about_kept_positions
-from pydrm.sources.unlisted import UNLISTED, can_be_unlisted, is_unlisted, returns_unchanged
+from pydrm.sources.unlisted import (
+    UNLISTED,
+    can_be_paused,
+    is_marked,
+    is_unlisted,
+    marking,
+    returns_unchanged,
+    unmarking,
+)
 from pydrm.system.clock import Clock
 
 REMOVE_IDS_MAX = 500
@@ -79,8 +87,7 @@ class SourceWriter:
             unchanged = dict.fromkeys(one.id for one in returning if returns_unchanged(state, one))
             await self.remove([one.id for one in returning if one.id not in unchanged], keep_s)
             foreign += (await self.propose(AddResources(part, source=self._handle))).foreign
-            if resumed := tuple(id for id in unchanged if self.held(id)):
-                await self.propose(ResumeResources(resumed))
+            await self._relist([id for id in unchanged if self.held(id)])
         return foreign
 
     async def remove(self, ids: Sequence[str], keep_s: float) -> Sequence[str]:
@@ -99,9 +106,14 @@ class SourceWriter:
         for number, part in enumerate(_parts(ids)):
             await self._pace(number)
             # The cluster doesn't check who owns what a command pauses, so do that as late as possible.
-            webhooks = dict.fromkeys(id for id in part if self.held(id) and can_be_unlisted(self._cluster.state, id))
+            webhooks = dict.fromkeys(id for id in part if self.held(id) and can_be_paused(self._cluster.state, id))
             if webhooks:
                 await self.propose(PauseResources(tuple(webhooks), UNLISTED))
+            for id in part:
+                # This includes a webhook that has paused itself just before the command above.
+                if self.held(id) and (mark := marking(self._cluster.state, id)):
+                    await self.propose(mark)
+                    webhooks[id] = None
             foreign += await self.remove([id for id in part if id not in webhooks], keep_s)
         return foreign
 
@@ -121,6 +133,14 @@ class SourceWriter:
     def check_held(self) -> None:
         if not self._hold.valid:
             raise self._fenced()
+
+    async def _relist(self, ids: Sequence[str]) -> None:
+        """Undo `unlist`. A webhook that was paused before stays paused."""
+        marked = dict.fromkeys(id for id in ids if is_marked(self._cluster.state, id))
+        if resumed := tuple(id for id in ids if id not in marked):
+            await self.propose(ResumeResources(resumed))
+        for id in marked:
+            await self.propose(unmarking(self._cluster.state, id))
 
     @property
     def _keeps_checkpoints(self) -> bool:

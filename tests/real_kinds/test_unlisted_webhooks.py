@@ -67,6 +67,12 @@ class Shop:
         await self.publish("absent")
         assert self.received == []
 
+    async def restart_source(self):
+        await self.drm.pause("hooks")
+        await asyncio.sleep(2)
+        await self.drm.resume("hooks")
+        await self.list()
+
     async def propose(self, command):
         """Commit *command* without this release's checks, as a node of 0.10 would."""
         await self.drm._node.engine.propose(command, timeout=10)
@@ -83,6 +89,61 @@ async def test_webhook_that_returns_gets_the_events_of_its_absence(cluster):
 
     assert shop.received == [("ann", "absent"), ("ann", "new")]
     assert not cluster.records
+
+
+@pytest.mark.parametrize("by_itself", [False, True])
+@with_cluster
+async def test_paused_webhook_that_returns_keeps_its_pause_and_its_events(cluster, by_itself):
+    drm = await (shop := Shop(cluster)).start()
+    await shop.propose(PauseResources(("ann",), "unpaid", by_itself))
+    await shop.publish("before")
+    await drm.set_checkpoint("ann", {"window": 2})
+    await shop.unlist_ann()
+    assert await drm.resume("ann") == []
+    assert drm.why("ann")["because"] == f"it is paused: unpaid; {UNLISTED}"
+
+    await shop.restart_source()
+    await shop.list(ann="ann")
+    await shop.publish("after")
+    assert (drm.resource("ann")["state"], drm.resource("ann")["detail"], shop.received) == ("paused", "unpaid", [])
+    assert drm.get_checkpoint("ann") == {"window": 2}
+    await drm.resume("ann")
+    await asyncio.sleep(2)
+
+    assert shop.received == [("ann", "before"), ("ann", "absent"), ("ann", "after")]
+    assert not cluster.logged("webhook.dropped")
+
+
+@pytest.mark.slow
+@with_cluster
+async def test_time_of_a_paused_webhook_counts_from_when_it_left_the_list(cluster):
+    drm = await (shop := Shop(cluster)).start()
+    await drm.pause("ann")
+    await asyncio.sleep(2 * UNLISTED_S)
+    await shop.unlist_ann()
+
+    await asyncio.sleep(UNLISTED_S - 10)
+    await shop.restart_source()
+    assert drm.get("ann")
+    await asyncio.sleep(200)
+
+    assert not drm.get("ann")
+
+
+@with_cluster
+async def test_mark_is_void_once_an_older_node_has_resumed_the_webhook(cluster):
+    drm = await (shop := Shop(cluster)).start()
+    await drm.pause("ann")
+    await shop.unlist_ann()
+    await drm.pause("hooks")
+
+    await shop.propose(ResumeResources(("ann",)))
+    assert await drm.pause("ann") == ["ann"]
+
+    await drm.resume("hooks")
+    await shop.list()
+    assert drm.get("ann")
+    assert await drm.resume("ann") == []
 
 
 @pytest.mark.slow
@@ -163,9 +224,12 @@ async def test_listed_webhook_is_resumed_although_the_list_is_not_modified(clust
 
 
 @pytest.mark.parametrize("way", ["list", "plugin", "add", "apply", "older node, then add", "older node, then list"])
+@pytest.mark.parametrize("was_paused", [False, True])
 @with_cluster
-async def test_another_customer_with_the_same_id_gets_only_its_own_events(cluster, way):
+async def test_another_customer_with_the_same_id_gets_only_its_own_events(cluster, way, was_paused):
     drm = await (shop := Shop(cluster)).start()
+    if was_paused:
+        await drm.pause("ann")
     await shop.unlist_ann()
     other = shop.webhook("ann", "other")
 
@@ -184,12 +248,10 @@ async def test_another_customer_with_the_same_id_gets_only_its_own_events(cluste
     assert not cluster.logged("resource.taken_from_source")
 
 
-@pytest.mark.parametrize("way", ["forced", "forced later", "nothing is kept", "paused before"])
+@pytest.mark.parametrize("way", ["forced", "forced later", "nothing is kept"])
 @with_cluster
 async def test_webhook_is_removed_at_once(cluster, way):
     drm = await (shop := Shop(cluster)).start(**({"keep_checkpoints": 0} if way == "nothing is kept" else {}))
-    if way == "paused before":
-        await drm.pause("ann")
 
     await shop.list(ann=None, force=way == "forced")
     if way == "forced later":
