@@ -10,7 +10,7 @@ from aiohttp import web
 
 from pydrm import HttpPoll
 from pydrm.agent.handles.hold import Hold
-from pydrm.handlers.http_poll.position import following
+from pydrm.handlers.http_poll.position import PollPosition, following
 from tests.real_kinds.cluster import with_cluster
 
 pytestmark = pytest.mark.slow
@@ -98,6 +98,50 @@ async def test_changed_value_keeps_the_cursor_with_one_warning(cluster, cursor, 
     [warning] = cluster.logged("stream.position_kept")
     assert "pydrm checkpoint feed --clear" in warning
     assert ("the saved link keeps its query" in warning) == (cursor == "link")
+
+
+@pytest.mark.parametrize("change", ["value", "value and method", "file"])
+@with_cluster
+async def test_link_gets_the_current_key_and_keeps_its_cursor(cluster, change, tmp_path):
+    async def follow(response):
+        return {"url": f"/delta?page_token=3&since=0&api_key={response.url.rpartition('=')[2]}", "later": True}
+
+    feed, file = Feed(), tmp_path / "key"
+    file.write_text("old")
+    drm = await cluster.start_node(
+        lambda drm: (feed.register(drm), drm.on_message("follow")(follow)), readable_directories=[str(tmp_path)]
+    )
+    url = "http://{host}/?page_token={first}&since={first}&api_key=" + (
+        f"{{file:{file}}}" if change == "file" else "{key}"
+    )
+    await feed.poll(drm, url, "follow", host=await cluster.serve_http(feed.respond), key="old", first=0)
+    await drm.pause("feed")
+    await feed.watch()
+
+    file.write_text("new")
+    host, fields = await cluster.serve_http(feed.respond), {"method": "POST" if "method" in change else "GET"}
+    await feed.poll(drm, url, "follow", fields=fields, host=host, key="new", first=1)
+    await drm.resume("feed")
+    await asyncio.sleep(5)
+
+    assert set(feed.asked) == {(host, "/delta?page_token=3&since=0&api_key=new", None)}
+
+
+@pytest.mark.parametrize(
+    ("link", "key", "sent"),
+    [
+        ("?key=a%2Db&x=%7e", "a-b", "?key=a%2Db&x=%7e"),
+        ("?key=a%2Db&x=%7e", "c", "?key=c&x=%7e"),
+        ("?key=other", "c", "?key=other"),
+        ("?key=a-b&x=1", "c" * 3000, "?key=a-b&x=1"),
+    ],
+    ids=["unchanged", "rotated", "not repeated", "too long"],
+)
+def test_only_a_repeated_key_is_replaced_in_a_link(link, key, sent):
+    old, new = "https://x.example/?key=a-b", f"https://x.example/?key={key}"
+    saved = PollPosition("d", 0.0, 0.0, target=following(link, old).target).to_json(old)
+
+    assert json.loads(PollPosition.read(saved).adapted(new, "").target) == [sent, {}]
 
 
 @pytest.mark.parametrize("body", ["{account}", {"of": ["{field:account}"]}, {"of": "{number:account}"}])

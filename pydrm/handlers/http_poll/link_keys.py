@@ -1,0 +1,47 @@
+"""
+API keys that a server repeats in its links. Pure.
+
+A link replaces the query of the poll's URL. So after a rotation, a saved link would keep sending the former key, even
+to a new host. A parameter counts as a *repeated key* if it has the name of a credential, and had the same value in the
+poll's URL when the link was saved. The name alone isn't enough, because "page_token" is a cursor. Nor is the value,
+because the link of a quiet feed may still have the initial `since`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from urllib.parse import parse_qs, unquote_plus, urlsplit, urlunsplit
+
+from pydrm.text.credentials import keywords_in
+
+
+def repeated_keys(base: str, links: Iterable[str]) -> tuple[str, ...]:
+    """Return the names of the keys in the URL *base* that *links* repeat. None of them may have another value."""
+    linked = parse_qs("&".join(urlsplit(link).query for link in links))
+    if not linked:
+        return ()
+    given = parse_qs(urlsplit(base).query)
+    keys = {name: values for name, values in given.items() if keywords_in(name) and len(values) == 1}
+    return tuple(name for name, values in keys.items() if {*linked.get(name, ())} == {*values})
+
+
+def with_keys_of(base: str, link: str, names: Collection[str]) -> str:
+    """Return *link* with the values that the keys *names* have in the URL *base*. The rest is kept verbatim."""
+    parts = urlsplit(link)
+    pairs = parts.query.split("&")
+    for current in urlsplit(base).query.split("&"):
+        name, value = _decoded(current)
+        if name in names:
+            pairs = [current if _is_outdated(pair, name, value) else pair for pair in pairs]
+    query = "&".join(pairs)
+    return link if query == parts.query else urlunsplit(parts._replace(query=query))
+
+
+def _is_outdated(pair: str, name: str, value: str) -> bool:
+    its_name, its_value = _decoded(pair)
+    return its_name == name and its_value != value
+
+
+def _decoded(pair: str) -> tuple[str, str]:
+    name, _, value = pair.partition("=")
+    return unquote_plus(name), unquote_plus(value)
