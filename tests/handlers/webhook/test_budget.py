@@ -88,6 +88,7 @@ def test_deliveries_waiting_for_the_budget_do_not_block_others(monkeypatch: pyte
         await until(lambda: not due(drm, "free"))
 
         assert len(receiver.received) == 2
+        await drm.remove("one")  # the stop would wait for its events
 
     run(scenario)
 
@@ -104,5 +105,6 @@ def test_rate_limited_webhook_pauses_its_group():
 
         assert len(receiver.received) == 1
         assert due(drm, "two") == [DeliveryState.DUE]
+        await drm.remove("two")  # the stop would wait for its event
 
     run(scenario)

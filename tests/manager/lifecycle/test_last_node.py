@@ -8,7 +8,10 @@ import threading
 import pytest
 
 from pydrm import Hold, Resource, ResourceManager, Webhook
+from tests.handlers.webhook.customer import Receiver
+from tests.handlers.webhook.customer import hook as webhook
 from tests.matrix.third_party import SIGNING_KEY
+from tests.real_kinds.cluster import with_cluster
 from tests.virtual_time import VirtualHost, VirtualTime
 
 
@@ -69,3 +72,52 @@ def test_deliveries_that_end_with_the_node_are_logged(tmp_path, caplog, has_dire
 
     assert caplog.text.count("so 2 waiting or failed deliveries will never be sent") == errors
     assert sum(record.levelname == "ERROR" for record in caplog.records) == errors
+
+
+async def publish_and_stop(cluster, receiver, events, *, ordered=False, **settings):
+    drm = await cluster.start_node(lambda drm: None, **settings)
+    await drm.add(webhook(f"http://{await cluster.serve_http(receiver.respond)}/", ordered=ordered))
+    for number in range(events):
+        await drm.publish("orders", number)
+    await drm.stop()
+
+
+@pytest.mark.parametrize("events", [1, 50])
+@with_cluster
+async def test_node_without_a_directory_delivers_its_events_before_it_stops(cluster, events):
+    receiver = Receiver(takes_s=0.5)
+
+    await publish_and_stop(cluster, receiver, events)
+
+    assert sorted(int(one.body) for one in receiver.events) == list(range(events))
+    assert cluster.logged("webhook.dropped") == []
+
+
+@with_cluster
+async def test_stop_waits_for_a_backlog_for_a_quarter_of_drain_timeout(cluster):
+    receiver = Receiver(takes_s=2)
+
+    await publish_and_stop(cluster, receiver, 10, ordered=True)
+
+    assert [int(one.body) for one in receiver.events] == [0, 1, 2]
+    [error] = cluster.logged("webhook.dropped")
+    assert "so 7 waiting or failed deliveries" in error
+
+
+@with_cluster
+async def test_stop_does_not_wait_for_a_failing_receiver(cluster):
+    """A wait would last long enough for the first retries."""
+    receiver = Receiver(to_events=(503, {}))
+
+    await publish_and_stop(cluster, receiver, 50, ordered=True, drain_timeout=400)
+
+    assert len(receiver.events) == 1
+
+
+@with_cluster
+async def test_node_with_a_directory_leaves_its_backlog_for_the_next_start(cluster, tmp_path):
+    receiver = Receiver(takes_s=2)
+
+    await publish_and_stop(cluster, receiver, 10, ordered=True, data_dir=tmp_path)
+
+    assert len(receiver.events) <= 1
