@@ -4,6 +4,7 @@ import asyncio
 import logging
 import socket
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 from aiohttp import web
@@ -268,3 +269,27 @@ async def test_resource_cannot_reach_an_admin_api_without_a_token(cluster, field
     await asyncio.sleep(1)
 
     assert "is this node's admin API" in drm.resource("r")["detail"]
+    assert drm.resource("r")["cause"] == "the server is the node's own admin API"
+    assert drm.status()["problem"] == ""
+
+
+@pytest.mark.parametrize("fields", [{}, {"address_guard": False}])
+@with_cluster
+async def test_feed_that_is_kept_from_the_admin_api_is_a_problem_with_that_remedy(cluster, network, tmp_path, fields):
+    (admin_address, _), (device_address, _) = await serve(cluster), await serve(cluster)
+    drm = await cluster.start_node(nothing, data_dir=tmp_path)
+    await drm.add(poll("metrics", f"http://{admin_address}/", **fields), linked("device", device_address))
+    await asyncio.sleep(1)
+    await drm.stop()
+
+    network.is_public = False
+    with mock.patch("pydrm.handlers.net.dial.is_private_port", lambda host, port: f"{host}:{port}" == admin_address):
+        drm = await cluster.start_node(nothing, data_dir=tmp_path)
+        await asyncio.sleep(15)
+        problem = drm.status()["problem"]
+
+    assert "the default address_guard has blocked 'device', which worked before" in problem
+    assert "admin API has blocked 'metrics', which worked before this node started. Set admin_token_file" in problem
+    logged = [record for record in cluster.records if record.levelno >= logging.ERROR]
+    assert len(logged) == len(cluster.logged("guard.blocked")) == 2
+    assert [record.resource for record in logged if "admin_token_file" in record.getMessage()] == ["metrics"]
