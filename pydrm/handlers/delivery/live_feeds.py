@@ -6,7 +6,7 @@ pings go unanswered and a lost connection isn't replaced, so it would cost the l
 
     the error                       the message is dropped
     blames the data                 at once
-    reports an outage               after `RETRIES_S`; for a timeout, also as soon as the connection is lost
+    reports an outage               after `RETRIES_S`; for a timeout or a limit, also as soon as the connection is lost
     is unknown                      after `RETRIES_S`, or as soon as the wait endangers later messages in any way
 
 A timeout is no proof of an outage, because one message can time out for ever. So a feed that has lost its
@@ -38,7 +38,8 @@ BLAMED_IN_A_ROW_MAX = 10
 _OUTAGES = frozenset(
     {"Temporary", "Unavailable", "ConnectionError", "TimeoutError", "InterfaceError", "OperationalError"}
 )
-_TIMEOUTS = frozenset({"TimeoutError"})
+# One message can cause these too. psycopg has the last two for `statement_timeout`, and a value too large for an index.
+_LIMITS = frozenset({"TimeoutError", "QueryCanceled", "ProgramLimitExceeded"})
 _CONSTRAINTS = frozenset({"IntegrityError", "IntegrityConstraintViolationError", "DuplicateKeyError"})
 _REJECTED_DATA = _CONSTRAINTS | {"DataError"}
 
@@ -135,7 +136,7 @@ def decide_drop(history: History, failure: LiveFailure) -> tuple[Drop | None, Hi
     if unknown:
         is_urgent = failure.is_disconnected or failure.endangers_others
     else:
-        is_urgent = failure.is_disconnected and any(_has_name(error, _TIMEOUTS) for error in doubtful)
+        is_urgent = failure.is_disconnected and any(_has_name(error, _LIMITS) for error in doubtful)
     if is_urgent and not history.is_outage:
         return Drop.ENDANGERS_OTHERS, after_wait
     if failure.is_last_chance:

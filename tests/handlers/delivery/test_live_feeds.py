@@ -68,7 +68,9 @@ def test_certain_outage_is_waited_out_although_the_connection_is_lost(error):
     assert drops(failure(error, is_disconnected=True)) == [None]
 
 
-@pytest.mark.parametrize("error", [TimeoutError, SdkError])
+@pytest.mark.parametrize(
+    "error", [TimeoutError, psycopg.errors.QueryCanceled, psycopg.errors.ProgramLimitExceeded, SdkError]
+)
 def test_lost_connection_costs_an_outage_one_message(error):
     urgent = failure(error, is_disconnected=True)
 
@@ -214,6 +216,37 @@ async def test_message_that_always_times_out_does_not_keep_the_feed_disconnected
 
     await asyncio.sleep(10)
     assert (feed.handled, failures(feed), len(feed.connections)) == (TEN[1:], 1, 2)
+
+
+@each_kind
+@with_cluster
+async def test_gap_is_logged_if_the_connection_is_lost_during_an_outage(cluster, kind):
+    back_at = cluster.clock.now() + 30
+    feed = await start(cluster, ConnectionError, lambda data: cluster.clock.now() < back_at, kind)
+    await feed.send(TEN)
+    await asyncio.sleep(10)
+    assert cluster.logged("message.lost") == []
+
+    feed.connections[0].abort()
+
+    await asyncio.sleep(15)
+    [beginning] = cluster.logged("message.lost")
+    await asyncio.sleep(15)
+    [_, end] = cluster.logged("message.lost")
+    assert "what the server sends until then is lost" in beginning and "has missed at least" in end
+    assert (feed.handled, len(feed.connections)) == (TEN, 2)
+
+
+@with_cluster
+async def test_no_gap_is_logged_for_a_feed_that_resumes(cluster):
+    back_at = cluster.clock.now() + 20
+    feed = await start(cluster, ConnectionError, lambda data: cluster.clock.now() < back_at, checkpoint_field="n")
+    await feed.send([b'{"n": 1}'])
+
+    feed.connections[0].abort()
+
+    await asyncio.sleep(30)
+    assert (feed.handled, cluster.logged("message.lost")) == ([{"n": 1}], [])
 
 
 @pytest.mark.parametrize("callback", ["default", "retry"])
