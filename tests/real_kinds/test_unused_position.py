@@ -186,6 +186,38 @@ async def test_feed_that_sends_no_position_delivers_its_queue_and_counts_the_res
     assert (len(feed.handled), feed.dropped) == (1 + 7, 3)
 
 
+async def encoded(connect):
+    path, _, query = connect.url.partition("?")
+    connect.url = f"{path}?request={query.encode().hex()}"
+
+
+@pytest.mark.parametrize(("query", "checkpoint"), [("?after={checkpoint}", 4711), ("", 4713)], ids=["sent", "unsent"])
+@with_cluster
+async def test_checkpoint_waits_for_a_failed_message_if_a_hook_may_have_encoded_it(cluster, query, checkpoint):
+    class Encoded(Feed):
+        def _register(self, drm):
+            super()._register(drm)
+            drm.on_connect("hook")(encoded)
+
+    async def work(message):
+        if message.data["n"] == 4712:
+            raise KeyError("price")
+
+    feed = await Encoded(cluster).start(checkpoint_field="n", on_connect="hook", on_message="default")
+    feed.work = work
+    await feed.send([b'{"n": 4711}'])
+    await asyncio.sleep(2)
+    fields = dict(feed.drm.get("r").fields)
+    fields["url"] = fields["url"].partition("?")[0] + query
+    await feed.drm.add(Resource("r", kind="websocket", version=2, **fields))
+    await asyncio.sleep(2)
+
+    await feed.send([b'{"n": 4712}', b'{"n": 4713}'])
+
+    await asyncio.sleep(5)
+    assert feed.handle.hold.last_checkpoint == checkpoint
+
+
 async def logs_in(connect):
     await connect.open()
 
