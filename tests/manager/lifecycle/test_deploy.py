@@ -180,6 +180,38 @@ def test_edit_applies_once_all_nodes_have_it_and_removes_nothing(
 
 
 @pytest.mark.slow
+def test_deleted_entry_is_not_reported_again_when_another_node_restarts(
+    cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    deploy(cluster, "abc", NEW, applies=False)
+    caplog.clear()
+
+    # A canary and its rollback, so that the nodes certainly notice that they have come to agree again.
+    deploy(cluster, "c", (*NEW, OLD[1]), applies=False)
+    deploy(cluster, "c", NEW, applies=False)
+
+    assert [record.node for record in caplog.records if record.event_name == "config.differs"] == ["c"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("edited", [{"connections_per_node": 2}, {"connections_per_node": None}], ids=str)
+def test_edit_of_a_limit_per_node_is_reported(edited: dict, caplog: pytest.LogCaptureFixture) -> None:
+    limits = {"connections": 9, "connections_per_node": 5}
+    with SimulatedCluster(1, nodes=1, settings={"budgets": {"feeds": limits}}) as cluster:
+        cluster.run(2.0)
+        assert warnings_of(caplog, "config.differs") == []
+
+        cluster.stop("a")
+        cluster.run(1.0)
+        cluster.nodes["a"].settings = {"budgets": {"feeds": limits | edited}}
+        cluster.start("a")
+        cluster.run(2.0)
+
+    [warning] = warnings_of(caplog, "config.differs")
+    assert "its own version: budget 'feeds'" in warning
+
+
+@pytest.mark.slow
 def test_change_at_run_time_outlasts_an_edit(cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture) -> None:
     cluster.add(mine := Resource("changed", kind="held", version=9), via="a")
     cluster.run(0.5)
