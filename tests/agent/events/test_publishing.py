@@ -30,6 +30,19 @@ async def test_id_of_another_topic_raises_once(cluster):
 
 
 @with_cluster
+async def test_call_that_uses_one_id_for_two_topics_fails_at_each_retry(cluster):
+    drm = await start(cluster)
+
+    async def announce():
+        await drm.publish("created", 1, event_id="8")
+        await drm.publish("paid", 1, event_id="8")
+
+    for _ in range(4):
+        with pytest.raises(ConfigurationError, match="a retry would be dropped as a repeat"):
+            await announce()
+
+
+@with_cluster
 async def test_event_for_one_webhook_may_reuse_an_id(cluster):
     drm = await start(cluster)
 
