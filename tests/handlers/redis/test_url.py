@@ -85,6 +85,8 @@ def test_ignored_option_logs_a_warning_without_its_value(url: str, warning: str)
     ("url", "problem"),
     [
         ("redis://h?db=hunter2", "must have a database number"),
+        ("redis://h?database=3", "did you mean db"),
+        ("redis://h?DB=3", "did you mean db"),
         ("redis://h?ssl_ca_certs=/hunter2", "would connect without TLS"),
         ("redis://h?ssl_cert_reqs=required", "would connect without TLS"),
         ("redis://h?ssl=True", "would connect without TLS"),
