@@ -19,6 +19,7 @@ def test_byte_order_mark_decides(saved, named):
         ("utf-8", "", "größe €"),
         ("utf-8", "us-ascii", "größe €"),
         ("cp1252", "ISO-8859-1", "größe €"),
+        ("latin-1", "ISO-8859-1", "größe \x81\x8d\x8f\x90\x9d"),
         ("cp850", "cp850", "größe"),
         ("shift_jis", "Shift_JIS", "東京\u301c大阪"),
         ("gb2312", "gb2312", "北京\u30fb上海"),
