@@ -33,7 +33,7 @@ from pydrm.system.backoff import Backoff
 from pydrm.system.clock import Clock, Random
 from pydrm.system.log import event, get_logger
 
-logger = get_logger("pydrm.handlers.http_poll.poller")
+logger = get_logger(__name__)
 
 # After a failure, the agent's backoff schedules the retry, but no sooner than this delay or the interval, whichever is
 # shorter.

@@ -29,7 +29,7 @@ from pydrm.handlers.http_poll.position import PollPosition
 from pydrm.handlers.http_poll.progress import Progress
 from pydrm.system.log import event, get_logger
 
-logger = get_logger("pydrm.handlers.http_poll.poller")
+logger = get_logger(__name__)
 
 
 @attrs.define(eq=False, repr=False)
