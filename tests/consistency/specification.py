@@ -18,6 +18,8 @@ def steps(state: Reading, call: Call) -> Iterator[Step]:
     """Yield each state that *call* may leave behind, with the result that it then has."""
     if state.is_closing:
         yield _while_closing(state, call)
+        if call.name == "resume" and state.version is not None:
+            yield state, True  # it was added again, so it exists, and isn't paused
         # The close may have ended just before the call. The former checkpoint goes with it.
         state = Reading(state.version)
     yield from _documented(state, call)
@@ -55,8 +57,9 @@ def _allow_added_again_while_closing(state: Reading, call: Call) -> Step:
     """
     Allowance 1: a resource that was removed and added again has only its definition until its former holder has closed.
 
-    `pause`, `resume` and `set_checkpoint` don't find it, and change nothing. `get_checkpoint` still returns the former
-    resource's checkpoint. The deciders would have to change, which needs a new protocol.
+    `set_checkpoint` doesn't find it, and changes nothing. Nor do `pause` and `resume` on a node of 0.10.2.
+    `get_checkpoint` still returns the former resource's checkpoint. The deciders would have to change, which needs a
+    new protocol.
     """
     return state, state if call.name == "read" else False
 

@@ -75,6 +75,7 @@ LINEARIZABLE = {
         *(read(2, checkpoint=7, is_closing=True), read(2)),
     ],
     "allowance: repeated remove while closing": [add(1), remove(), remove(), read(is_closing=True), remove(False)],
+    "resumed while closing": [*added_again(), resume(), read(2, checkpoint=7, is_closing=True)],
     "removed again while closing": [*added_again(), remove(), read(is_closing=True), read()],
 }
 
@@ -93,7 +94,7 @@ NOT_LINEARIZABLE = {
     "rejected call takes effect": [add(1), add(2, REJECTED), read(2)],
     "closing without a removal": [add(1), read(1, is_closing=True)],
     "not found after the close": [*added_again(), read(2), pause(False)],
-    "not found after a call that found it": [*added_again(), resume(), pause(False)],
+    "not found after a call that found it": [*added_again(), pause(), resume(False)],
     "not found, but takes effect": [*added_again(), set_checkpoint(8, False), read(2, checkpoint=8)],
     "found while closing": [*added_again(), pause(), read(2, checkpoint=7, is_closing=True)],
     "definition is missing while closing": [*added_again(), read(is_closing=True)],
@@ -101,6 +102,7 @@ NOT_LINEARIZABLE = {
     "any checkpoint while closing": [*added_again(), read(2, checkpoint=9, is_closing=True)],
     "former checkpoint after the close": [*added_again(), read(2, checkpoint=7)],
     "removed resource is paused while closing": [add(1), remove(), pause()],
+    "removed resource is resumed while closing": [add(1), remove(), resume()],
     "repeated remove after the close": [add(1), remove(), read(), remove()],
 }
 
