@@ -11,7 +11,7 @@ from tests.simulation.lasting.sweep import problems_of
 from tests.simulation.plants import slow_leader_is_followed, slow_node_keeps_renewing
 from tests.simulation.releases import CURRENT, Release
 
-SEEDS = {"slow": [3, 7, 10, 15, 1026, 2103], "broken": [1, 2, 4, 7], "operated": [1, 2, 12, 15, 22]}
+SEEDS = {"slow": [3, 7, 10, 15, 1026, 2103, 2120], "broken": [1, 2, 4, 7], "operated": [1, 2, 12, 15, 22]}
 
 
 @pytest.mark.parametrize(("profile", "seed"), [(profile, seed) for profile in SEEDS for seed in SEEDS[profile]])
@@ -24,11 +24,12 @@ def test_resources_stay_open_beside_a_faulty_minority(profile: str, seed: int):
     assert result.open > 90
 
 
+@pytest.mark.parametrize("jitter", [0.02, 0.2])
 @pytest.mark.parametrize(
     ("plant", "who"), [(slow_node_keeps_renewing, "follower"), (slow_leader_is_followed, "leader")]
 )
-def test_judge_finds_a_missing_failover(plant, who: str, monkeypatch: pytest.MonkeyPatch):
-    case = Case(who=who, fault="growing")
+def test_judge_finds_a_missing_failover(plant, who: str, jitter: float, monkeypatch: pytest.MonkeyPatch):
+    case = Case(who=who, fault="growing", jitter=jitter)
     assert run(case).violations == []
 
     plant(monkeypatch)

@@ -3,7 +3,8 @@ Runs one case, and judges it by the third party's record while the fault lasts.
 
     A minority   From five leases after the fault and the operator's action are complete, each resource must be open
                  95 % of the time, including one that is added then. A backlog or a random stall may take effect later,
-                 so 75 % is enough for those faults, which allows one failover.
+                 so 75 % is enough for those faults, which allows one failover. A round trip that varies around the
+                 limit may cost its first lease late too. That failover may take two of the six judged leases.
     All nodes    No failover can help, so such runs are only compared with another release; see `sweep`.
     Always       No invariant is violated, and no resource is suspected of crashes. Four leases after the fault, and 8 s
                  at least, every node has a lease and everything is open, without any repair.
@@ -87,18 +88,21 @@ class Run:
         leader = self._prepare()
         incarnation = leader.state.next_incarnation
         self._begin_fault(leader)
-        healthy = [one for one, *_ in cluster.third_party.held().values() if one.host.name not in self._fault.nodes]
+        first = [one for one, *_ in cluster.third_party.held().values()]
+        healthy = [one for one in first if one.host.name not in self._fault.nodes]
         self._wait(self._fault.ramp_s)
         self._operate()
         self._wait(5 * case.ttl - 1)
         if case.who != "all":
             self._add(self._caller())
         self._wait(1)
+        not_failed_over = {one.host.name for one in first if one.open} & self._fault.nodes
         samples = [self._step() for _ in range(round(6 * case.ttl / EVENT_INTERVAL_S))]
         closed = sum(not one.open for one in healthy)
         worst = min(sum(id in held for held in samples) for id in self._ids) / len(samples)
+        failed_over_late = any(not one.open for one in first if one.host.name in not_failed_over)
         found = {
-            "closed": case.who != "all" and worst < (0.75 if case.fault in _ERRATIC else 0.95),
+            "closed": case.who != "all" and worst < _open_min(case, failed_over_late),
             "suspects": self._has_suspects,
             "the stop or deploy is stuck": self._is_stuck,
             "not healed": not self._heals(),
@@ -235,6 +239,16 @@ class Run:
         leader = self._leader()
         alive = sum(node.is_alive for node in leader.state.nodes.values()) if leader else 0
         return alive == self._size and self.cluster.third_party.held().keys() >= set(self._ids)
+
+
+def _open_min(case: Case, failed_over_late: bool) -> float:
+    """Return the share of the judged part for which each resource must be open."""
+    if case.fault in _ERRATIC:
+        return 0.75
+    round_trip_varies = case.fault in ("growing", "sudden") and case.jitter > 0.1
+    if round_trip_varies and failed_over_late:
+        return 2 / 3
+    return 0.95
 
 
 def _cluster(case: Case, versions: Sequence[Version]) -> SimulatedCluster:
