@@ -58,11 +58,12 @@ class Release:
     def _manager_class(self) -> type:
         package = sys.modules[self._name]
         known = inspect.signature(package.ResourceManager).parameters
+        # An earlier release would take ":memory:" for a directory.
+        knows_in_memory = tuple(map(int, package.__version__.split(".")[:2])) >= (0, 11)
 
         class Manager(package.ResourceManager):
             def __init__(self, **settings: Any) -> None:
-                # A release before 0.11.0 would take this for a directory.
-                if settings.get("data_dir") == IN_MEMORY:
+                if settings.get("data_dir") == IN_MEMORY and not knows_in_memory:
                     del settings["data_dir"]
                 super().__init__(**{name: value for name, value in settings.items() if name in known})
 
