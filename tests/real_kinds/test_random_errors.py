@@ -46,6 +46,12 @@ def test_short_run():
     check(seed=0, rounds=2)
 
 
+@pytest.mark.costly
+def test_run_in_which_a_restart_meets_a_release():
+    """Few seeds let a pending `reconnect` begin while a release is waiting for `before_close`."""
+    check(seed=56, rounds=3, resuming=[], live=["sdk"])
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(2))
 def test_long_run(seed):
@@ -223,14 +229,16 @@ class Feed:
             await deliver({"n": number})
 
         async def flush():
-            pause_s = self._choose([0, 0.5])
+            pause_s, began_at = self._choose([0, 0.5]), self._now()
             try:
                 for _ in range(3):
                     await asyncio.sleep(pause_s)
                     await receive(-len(self.trace.lines))
             except asyncio.CancelledError:
                 is_retrying = self._failed_at >= self._called_at
-                if hold.valid and self._now() - self._called_at > 2 and not is_retrying:
+                # A node that is about to lose its lease cancels this at any time, also before its first call.
+                waited_s = self._now() - max(self._called_at, began_at)
+                if hold.valid and waited_s > 2 and not is_retrying:
                     self.trace.violate("before_close has waited for a callback that was free")
                 raise
 
