@@ -75,7 +75,7 @@ def _node(reading: Reading) -> Iterator[Metric]:
     yield _counters("pydrm_moves", "Resources moved to this node from another node.", "reason", reading.moves)
     yield _counters("pydrm_reconnects", "Repeated attempts to open a resource.", "third_party", reading.reconnects)
     yield _counters("pydrm_refusals", "Responses that asked this node to back off.", "third_party", reading.rejections)
-    yield _counter("pydrm_callback_failures", "Messages whose callback raised an error.", reading.callback_failures)
+    yield _counter("pydrm_callback_failures", "Messages given up after a callback error.", reading.callback_failures)
     yield _counters("pydrm_lost_messages", "Messages that did not reach a callback.", "reason", reading.lost_messages)
     yield _counter("pydrm_elections_won", "Leader elections won by this node.", reading.elections_won)
     yield _gauges(

@@ -7,6 +7,8 @@
              poll returns to the first page, which for a feed is its last position with `later` or `keep`. That is
              never given up.
     Rule 3.  With `trust_first_page`, an unchanged first page ends the poll, unless the last pass was incomplete.
+
+A move, a change of the list or a new value of a secret file costs one unconditional pass, or two with weak validators.
 """
 
 from __future__ import annotations

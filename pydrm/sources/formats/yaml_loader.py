@@ -2,6 +2,7 @@
 Loads YAML lists, preserving the source text of numbers and booleans; `readings` explains why.
 
 PyYAML takes the last of two equal keys. Here they are an error, because a forgotten "-" would merge two entries.
+Aliases may expand to `EXPANDED_VALUES_MAX` values, or more in large files.
 """
 
 from __future__ import annotations
