@@ -41,6 +41,7 @@ def fail_once(on_error: Any, headers: dict[str, str], caplog: pytest.LogCaptureF
             server.answer = echo_key
             await drm.add(HttpStream("r", url=server.url, headers=headers, on_message="store"))
             await until(lambda: "has expired" in caplog.text)
+            await drm.remove("r")  # the stop would keep retrying the message
 
     asyncio.run(scenario())
     return raised
