@@ -19,7 +19,8 @@ DRAIN_TIMEOUT_S = 20.0
 class Feeds:
     """Five nodes. Each feed has two connections, and a handshake takes half a second."""
 
-    def __init__(self, count: int, down: tuple[str, ...] = ()) -> None:
+    def __init__(self, count: int, down: tuple[str, ...] = (), ready_after_s: float = 0.0) -> None:
+        self._ready_after_s = ready_after_s
         self.open: dict[str, str] = {}
         self.dark: list[str] = []
         self.hanging: set[str] = set()
@@ -40,8 +41,9 @@ class Feeds:
             id, group = hold.resource.id, str(hold.resource["apart"])
             await asyncio.sleep(3600 if id in self.hanging else 0.5)
             self.open[id] = host.name
-            hold.ready()
             try:
+                await asyncio.sleep(self._ready_after_s)
+                hold.ready()
                 await asyncio.Event().wait()
             finally:
                 del self.open[id]
@@ -138,3 +140,15 @@ def test_a_resource_that_waits_for_its_turn_is_paused_at_once():
     feeds.cluster.run(1.0)
 
     assert feeds.open == {}
+
+
+def test_connections_that_are_not_ready_yet_take_turns_too():
+    feeds = Feeds(1, ready_after_s=5.0)
+    leaving, via = feeds.holders(), feeds.others()[0]
+
+    for name in leaving:
+        feeds.cluster.cordon(name, via=via, drains=True)
+    feeds.cluster.run(10.0)
+
+    assert feeds.dark == []
+    assert not set(leaving) & set(feeds.holders())

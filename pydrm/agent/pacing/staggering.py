@@ -10,12 +10,14 @@ nodes apply the same log, so they agree on the order without a message or a repl
     Rule 3.  A resource counts as in transit for `timeout_s` at most, and not at all if it was failing before.
     Rule 4.  A stopping node waits only until its deadline.
     Rule 5.  A pause, a removal and a new definition never wait.
+    Rule 6.  Nor does a resource that is moved again while it is in transit, because the others are waiting for it. A
+             snapshot doesn't tell which those are, so after one, this goes for each that wasn't held and open in it.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from pydrm.agent.leader.timers import TimerQueue
 from pydrm.core.state.changes import Cause
@@ -52,6 +54,8 @@ class Staggering:
         self._timeouts: TimerQueue[str] = TimerQueue()
         # The token of each release seen by `record`. The application's loop may see a release in the state earlier.
         self._recorded: dict[str, int] = {}
+        # The resources that other nodes may count as in transit since before the last snapshot (rule 6).
+        self._maybe_in_transit: set[str] = set()
 
     def may_close(self, assignment: Assignment, record: Record) -> bool:
         """Return whether the holder may close a resource that it must release. If not, `on_turn` is called later."""
@@ -95,12 +99,14 @@ class Staggering:
     def drop(self, resource: str, now: float) -> None:
         """Stop tracking *resource*, because it is open again or won't be reopened."""
         self._recorded.pop(resource, None)
+        self._maybe_in_transit.discard(resource)
         self._leave(resource, now)
 
-    def restored(self, mine: list[Assignment]) -> None:
+    def restored(self, assignments: Iterable[Assignment], mine: list[Assignment]) -> None:
         """Reset after a snapshot, which doesn't preserve the order. Releases in *mine* don't wait."""
         self._group_of, self._waiting, self._in_transit, self._timeouts = {}, {}, {}, TimerQueue()
         self._recorded = {one.resource: one.holder.token for one in mine if one.holder and one.phase is Phase.RELEASING}
+        self._maybe_in_transit = {one.resource for one in assignments if not _is_held_open(one)}
 
     def tick(self, now: float) -> None:
         """End the waits that have timed out (rules 3 and 4)."""
@@ -117,7 +123,8 @@ class Staggering:
         overlaps = target is not None and target.condition is Condition.OPEN
         if resource in self._group_of or overlaps or holder.condition in _FAILING or cause is Cause.GIVEN_UP:
             return
-        if cause in _PLANNED and group in self._in_transit:
+        may_be_awaited = resource in self._maybe_in_transit and holder.condition is not Condition.OPEN
+        if cause in _PLANNED and group in self._in_transit and not may_be_awaited:
             self._group_of[resource] = group
             self._waiting.setdefault(group, {})[resource] = holder.revision
         else:
@@ -148,3 +155,8 @@ class Staggering:
             if not waiting:
                 del self._waiting[group]
             self._on_turn(resource)
+
+
+def _is_held_open(assignment: Assignment) -> bool:
+    holder = assignment.holder
+    return assignment.phase is Phase.HELD and holder is not None and holder.condition is Condition.OPEN
