@@ -11,7 +11,8 @@ nodes apply the same log, so they agree on the order without a message or a repl
     Rule 4.  A stopping node waits only until its deadline.
     Rule 5.  A pause, a removal and a new definition never wait.
     Rule 6.  Nor does a resource that is moved again while it is in transit, because the others are waiting for it. A
-             snapshot doesn't tell which those are, so after one, this goes for each that wasn't held and open in it.
+             snapshot doesn't tell which those are, so for `timeout_s` after one, this goes for each that wasn't held
+             and open in it.
 """
 
 from __future__ import annotations
@@ -54,8 +55,9 @@ class Staggering:
         self._timeouts: TimerQueue[str] = TimerQueue()
         # The token of each release seen by `record`. The application's loop may see a release in the state earlier.
         self._recorded: dict[str, int] = {}
-        # The resources that other nodes may count as in transit since before the last snapshot (rule 6).
+        # The resources that other nodes may still count as in transit from before the last snapshot (rule 6).
         self._maybe_in_transit: set[str] = set()
+        self._maybe_in_transit_until = math.inf
 
     def may_close(self, assignment: Assignment, record: Record) -> bool:
         """Return whether the holder may close a resource that it must release. If not, `on_turn` is called later."""
@@ -102,14 +104,17 @@ class Staggering:
         self._maybe_in_transit.discard(resource)
         self._leave(resource, now)
 
-    def restored(self, assignments: Iterable[Assignment], mine: list[Assignment]) -> None:
+    def restored(self, assignments: Iterable[Assignment], mine: list[Assignment], now: float) -> None:
         """Reset after a snapshot, which doesn't preserve the order. Releases in *mine* don't wait."""
         self._group_of, self._waiting, self._in_transit, self._timeouts = {}, {}, {}, TimerQueue()
         self._recorded = {one.resource: one.holder.token for one in mine if one.holder and one.phase is Phase.RELEASING}
         self._maybe_in_transit = {one.resource for one in assignments if not _is_held_open(one)}
+        self._maybe_in_transit_until = now + self._timeout_s
 
     def tick(self, now: float) -> None:
-        """End the waits that have timed out (rules 3 and 4)."""
+        """End the waits that have timed out (rules 3, 4 and 6)."""
+        if now >= self._maybe_in_transit_until:
+            self._maybe_in_transit.clear()
         for resource in self._timeouts.due(now, _TIMEOUT_BATCH_MAX, 0.0):
             self._leave(resource, now)
         if now >= self.deadline:

@@ -28,7 +28,7 @@ def test_node_that_has_loaded_a_snapshot_lets_the_same_resource_close(condition,
     informed, restored = (Staggering(20.0, on_turn=lambda resource: None) for _ in range(2))
     closed = assignment("moved", Phase.WAITING)
     apply([informed], (assignment("moved", Phase.RELEASING, 1), Cause.STOPPED), (closed, Cause.RELEASED))
-    restored.restored([closed, assignment("other", Phase.HELD, 2)], mine=[])
+    restored.restored([closed, assignment("other", Phase.HELD, 2)], mine=[], now=0.0)
     releases = {
         "other": assignment("other", Phase.RELEASING, 2),
         "moved": assignment("moved", Phase.RELEASING, 3, condition),
@@ -44,3 +44,21 @@ def test_node_that_has_loaded_a_snapshot_lets_the_same_resource_close(condition,
     assert [id for id, one in releases.items() if informed.may_close(one, record_of(id))] == [next_to_close]
     assert restored.may_close(releases[next_to_close], record_of(next_to_close))
     assert restored.may_close(releases["moved"], record_of("moved")) == (next_to_close == "moved")
+
+
+def test_resource_that_was_paused_in_an_old_snapshot_waits_for_its_turn():
+    node = Staggering(20.0, on_turn=lambda resource: None)
+    node.restored([assignment("resumed", Phase.SUSPENDED), assignment("other", Phase.HELD, 2)], mine=[], now=-20.0)
+    node.tick(0.0)
+    releases = {
+        "other": assignment("other", Phase.RELEASING, 2),
+        "resumed": assignment("resumed", Phase.RELEASING, 3, Condition.OPENING),
+    }
+
+    apply(
+        [node],
+        (assignment("resumed", Phase.HELD, 3, Condition.OPENING), Cause.PLACED),
+        *((one, Cause.DRAINED) for one in releases.values()),
+    )
+
+    assert [id for id, one in releases.items() if node.may_close(one, record_of(id))] == ["other"]
