@@ -7,6 +7,22 @@ from aiohttp import web
 
 from tests.sdks.vendors.base import Fake
 
+# The required flags of the Bot API's `BotFullInfo`. aiogram 3.34 rejects a response to `getMe` that lacks one.
+_BOT_FLAGS = (
+    "allows_users_to_create_topics",
+    "can_connect_to_business",
+    "can_join_groups",
+    "can_manage_bots",
+    "can_read_all_group_messages",
+    "has_main_web_app",
+    "has_topic_sidebar",
+    "has_topics_enabled",
+    "needs_inline_query_location",
+    "supports_guest_queries",
+    "supports_inline_queries",
+    "supports_join_request_queries",
+)
+
 
 class Telegram(Fake):
     """
@@ -55,7 +71,7 @@ class Telegram(Fake):
         if account is None:
             return self._error(401)
         if method == "getMe":
-            me = {"id": 1, "is_bot": True, "first_name": "bot", "username": "bot"}
+            me = {"id": 1, "is_bot": True, "first_name": "bot", "username": "bot"} | dict.fromkeys(_BOT_FLAGS, False)
             return web.json_response({"ok": True, "result": me})
         if method == "deleteWebhook":
             self.has_webhook = False
