@@ -158,6 +158,8 @@ async def _fill(drm: ResourceManager, receiver: Receiver, directory: Path) -> No
     await drm.budgets.set("hooks", connections=5)
     await drm.publish("orders.created", {"order": 2}, event_id="evt_2")
     await until(lambda: _feeds_not_open(drm) == {"broken feed", "feed for later"} and drm.get(LISTED[-1]["id"]))
+    # It isn't shown as paused until its holder has closed it.
+    await until(lambda: "feed for later" in _left_alone(drm))
 
 
 def _left_alone(drm: ResourceManager) -> set[str]:
