@@ -46,6 +46,7 @@ RELEASES = {
     "4b8cc47": 9,
     "132d175": 9,
     "fe0f33a": 9,
+    "9e84d92": 9,
 }
 
 # Those that can run beside this version, in a rolling upgrade or a rollback. The others' stored data opens too.
