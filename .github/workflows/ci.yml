@@ -29,12 +29,11 @@ jobs:
           - acceptance
           - kubernetes
           - lowest
-          - py315-quick
     runs-on: ubuntu-latest
     # As root in Debian, .ci/run installs the servers for the tests. Tests of full disks and power cuts mount
     # loop devices, which needs a privileged container.
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       options: --init --privileged
     timeout-minutes: 45
     steps:
@@ -44,9 +43,9 @@ jobs:
           persist-credentials: false
       - name: Trust the checkout
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - name: Install the newest Python
-        if: startsWith(matrix.environment, 'py3')
-        run: pip install uv && UV_PYTHON_BIN_DIR=/usr/local/bin uv python install 3.15
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - name: Install micromamba
         if: matrix.environment == 'kubernetes' || matrix.environment == 'sdks'
         uses: mamba-org/setup-micromamba@v2
@@ -66,7 +65,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.13"
+          python-version-file: .python-version
       - run: pip install tox && tox -e platforms -- tests/platforms/test_compose.py
 
   macos:
@@ -81,5 +80,5 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.13"
+          python-version-file: .python-version
       - run: pip install tox && tox

@@ -24,7 +24,7 @@ from tests.platforms.prepared import missing, prepared
 
 __all__ = ["Engine", "started_engine"]
 
-_BASE_IMAGE = "python:3.13-slim"
+_BASE_IMAGE = "python:3.15-slim"
 _BASE_PATH = "/usr/local/bin:/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin"
 _NAME_SERVER = "10.213.0.53"
 

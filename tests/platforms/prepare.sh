@@ -4,8 +4,8 @@
 #
 #   DIR/bin       Docker, Compose, containerd and Kubernetes
 #   DIR/cni       the network plugins for pods
-#   DIR/root      Debian with systemd and Python 3.13, whose pip installs pydrm's dependencies without a network
-#   DIR/base.tar  the same without curl, which stands in for the image python:3.13-slim
+#   DIR/root      Debian with systemd and Python 3.15, whose pip installs pydrm's dependencies without a network
+#   DIR/base.tar  the same without curl, which stands in for the image python:3.15-slim
 #
 # None of them contains pydrm, so repeat this only when a dependency changes.
 set -eu
@@ -50,10 +50,10 @@ unshare --mount /usr/sbin/debootstrap --variant=minbase \
     --include=ca-certificates,netbase,tzdata,systemd,systemd-sysv,systemd-container,dbus,iproute2,procps,curl \
     bookworm root "$mirror" > debootstrap.log
 micromamba create -y -q -p "$top/root/usr/local/py" --relocate-prefix /usr/local/py --always-copy \
-    -c conda-forge python=3.13 pip
+    -c conda-forge python=3.15 pip
 rmdir root/usr/local/bin && ln -s py/bin root/usr/local/bin
 
-micromamba create -y -q -p "$top/work/python" -c conda-forge python=3.13 pip
+micromamba create -y -q -p "$top/work/python" -c conda-forge python=3.15 pip
 (cd "$project" && cp -r setup.py setup.cfg pyproject.toml README.md CHANGELOG.md LICENSE docs pydrm "$top/work/source")
 work/python/bin/pip wheel -q -w root/wheels setuptools './work/source[all]' -r "$project/examples/deploy/requirements.txt"
 rm root/wheels/pydrm-*.whl

@@ -2,8 +2,7 @@
 `examples/linked_accounts` on three replicas, against an OAuth server that we didn't write: npm's oidc-provider.
 
 It replaces the refresh token at each use, and revokes the grant if one is used again. The test needs
-`npm install --prefix DIRECTORY oidc-provider@8 ws@8`, with PYDRM_NODE_MODULES=DIRECTORY/node_modules. Version 9 needs
-Node.js 22.
+`npm install --prefix DIRECTORY oidc-provider@9 ws@8`, with PYDRM_NODE_MODULES=DIRECTORY/node_modules.
 """
 
 from __future__ import annotations
@@ -98,7 +97,7 @@ class Service:
     def _start_oauth_server(self, port: int, redirect_uri: str) -> str:
         modules = Path(os.environ.get("PYDRM_NODE_MODULES", "node_modules")).absolute()
         if not (modules / "oidc-provider").exists():
-            needed("oidc-provider is not installed (npm install oidc-provider@8 ws@8, and PYDRM_NODE_MODULES)")
+            needed("oidc-provider is not installed (npm install oidc-provider@9 ws@8, and PYDRM_NODE_MODULES)")
         script = str(Path(__file__).with_name("oidc_provider.cjs"))
         command = ["env", f"NODE_PATH={modules}", program("node", "nodejs"), script, str(port), redirect_uri]
         self._stack.enter_context(running(command, port, self._folder("oauth")))

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-SDKS = [("slack_bolt", "slack-bolt>=1.18"), ("discord", "discord.py>=2.3")]
+SDKS = [("slack_bolt", "slack-bolt>=1.31"), ("discord", "discord.py>=2.7")]
 
 
 @pytest.mark.parametrize(("module", "requirement"), SDKS)
