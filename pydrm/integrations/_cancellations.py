@@ -10,7 +10,7 @@ class Cancellations:
     """
     Counts the requests to cancel *task* from now on. The default is the current task.
 
-    `Task.cancelling` may not start at zero: before Python 3.13, a `TaskGroup` whose child fails can leave it raised.
+    `Task.cancelling` may not start at zero: code that cancels its own task can leave it raised.
     If that happens later, as in discord.py's `setup_hook`, it counts as a request, so a close seems overdue too early.
     """
 

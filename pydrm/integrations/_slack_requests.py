@@ -14,7 +14,7 @@ from concurrent.futures import Executor, Future
 from typing import Any, TypeVar
 
 from pydrm import Hold
-from pydrm.integrations._listeners import context_of, running_in, until_idle
+from pydrm.integrations._listeners import running_in, until_idle
 
 T = TypeVar("T")
 
@@ -104,7 +104,7 @@ class Requests:
     def _tasks(self) -> dict[asyncio.Task[Any], Request]:
         tasks = {task: request for task, request in self._responding.items() if not task.done()}
         for task, _ in running_in(*LISTENER_MODULES):
-            request = context_of(task).get(_CURRENT)
+            request = task.get_context().get(_CURRENT)
             if request is not None and request.owner is self:
                 tasks[task] = request
         return tasks

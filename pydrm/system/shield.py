@@ -12,7 +12,7 @@ async def shielded(future: asyncio.Future[T]) -> T:
     """
     Like `asyncio.shield`, for a future that may fail.
 
-    On Python 3.14, that function logs a failure once for each cancelled caller, even if another one handles it.
+    In some Python releases, that function logs a failure for each cancelled caller, even if another one handles it.
     """
     try:
         if not future.done():

@@ -1,6 +1,7 @@
 """Which resources are retried when one works again."""
 
 import asyncio
+import contextlib
 
 import pytest
 
@@ -118,14 +119,15 @@ async def test_recovery_does_not_end_the_quarantine_of_blocking_code():
 
 
 @in_virtual_time
-async def test_failed_task_group_leaves_no_cancellation_behind():
-    """Before Python 3.11.3, that would turn the end of the backoff into a CancelledError."""
+async def test_handler_that_cancels_its_own_task_leaves_no_cancellation_behind():
     cancellations = []
 
     async def script(hold):
         cancellations.append(asyncio.current_task().cancelling())
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(responding(500)(hold))
+        asyncio.current_task().cancel()
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.sleep(0)
+        await responding(500)(hold)
 
     provider = await failing(script, 2)
     await provider.repair("r0000")

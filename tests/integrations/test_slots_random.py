@@ -49,7 +49,6 @@ def test_queue_is_fair_busy_and_steady(seed):
 
 
 def test_busy_event_loop_lets_all_connections_work():
-    """On Python 3.11, psycopg's own lock would let one query start in every second iteration."""
     # The slow logins make callers wait inside psycopg's pool, which starts the queue for its lock.
     times = {"query_s": 0.03, "login_s": 0.2, "iteration_s": 0.02}
     small, large = (run(Mix(size, ("plain",) * size, **times), load=2) for size in (4, 20))

@@ -9,8 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.archives import unpack
-
 ROOT = Path(__file__).parents[2]
 
 
@@ -20,5 +18,5 @@ def unpack_release(release: str, directory: Path) -> Path:
     if archive.returncode:
         pytest.skip(f"this copy of the repository lacks {release}")
     with tarfile.open(fileobj=BytesIO(archive.stdout)) as files:
-        unpack(files, directory)
+        files.extractall(directory)
     return directory / "pydrm"

@@ -21,7 +21,6 @@ import pytest
 from pydrm import Hold, Resource, ResourceManager
 from pydrm.cli.main import main
 from pydrm.engine.runtime.host import SystemHost
-from tests.archives import unpack
 from tests.released.constants import definition_of, stored_definitions
 from tests.released.receiver import Receiver
 from tests.released.stored_cluster import (
@@ -61,7 +60,7 @@ def stored(release: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Pat
     for name in ("fsync", "fdatasync"):
         monkeypatch.setattr(f"os.{name}", lambda descriptor: None)
     with tarfile.open(STORED / f"{release}.tar.xz") as archive:
-        unpack(archive, tmp_path)
+        archive.extractall(tmp_path)
     return tmp_path
 
 

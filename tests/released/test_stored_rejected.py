@@ -11,7 +11,6 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
 from pydrm import InvalidResource, Resource
-from tests.archives import unpack
 from tests.released.rejected_definitions import (
     ARCHIVE,
     RUNNING,
@@ -36,7 +35,7 @@ def test_add_rejects_the_stored_definition(resource, tmp_path):
 @pytest.mark.slow
 def test_everything_is_restored_and_only_the_unprotected_resources_fail(tmp_path):
     with tarfile.open(ARCHIVE) as archive:
-        unpack(archive, tmp_path)
+        archive.extractall(tmp_path)
     requested = set()
 
     async def respond(request):

@@ -4,15 +4,11 @@ import asyncio
 import contextlib
 
 
-async def survive_a_task_group():
-    """Before Python 3.13, this leaves the current task's number of cancellation requests raised."""
-
-    async def fail():
-        raise OSError("the cache is down")
-
-    with contextlib.suppress(ExceptionGroup):
-        async with asyncio.TaskGroup() as group:
-            group.create_task(fail())
+async def survive_own_cancellation():
+    """As a hand-written timeout does, this leaves the current task's number of cancellation requests raised."""
+    asyncio.current_task().cancel()
+    with contextlib.suppress(asyncio.CancelledError):
+        await asyncio.sleep(0)
 
 
 @contextlib.contextmanager
@@ -34,9 +30,9 @@ def tasks_wrapped_by_sentry():
 
 @contextlib.contextmanager
 def tasks_from_a_factory():
-    """They start eagerly, from Python 3.12."""
+    """They start eagerly."""
     loop = asyncio.get_running_loop()
-    loop.set_task_factory(getattr(asyncio, "eager_task_factory", lambda _, work, **more: asyncio.Task(work, **more)))
+    loop.set_task_factory(asyncio.eager_task_factory)
     try:
         yield
     finally:

@@ -7,9 +7,11 @@ import pytest
 
 from pydrm.system.tasks import create_lazy_task
 
-FACTORIES = {"default": None, "tracing": lambda loop, work, **options: asyncio.Task(work, loop=loop, **options)}
-if hasattr(asyncio, "eager_task_factory"):
-    FACTORIES["eager"] = asyncio.eager_task_factory
+FACTORIES = {
+    "default": None,
+    "tracing": lambda loop, work, **options: asyncio.Task(work, loop=loop, **options),
+    "eager": asyncio.eager_task_factory,
+}
 
 each_factory = pytest.mark.parametrize("factory", FACTORIES.values(), ids=FACTORIES)
 

@@ -134,7 +134,7 @@ class Channel:
         The list is empty if Python lacks the private names that this uses.
         """
         try:
-            # The public method exists only since Python 3.13, and returns DER, which the standard library cannot parse.
+            # The public method returns DER, which the standard library cannot parse.
             chain = self._tls._sslobj.get_verified_chain()  # type: ignore[attr-defined]
             return [Certificate.of(issuer.get_info()) for issuer in chain[1:]]
         except (AttributeError, KeyError, TypeError):

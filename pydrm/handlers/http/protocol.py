@@ -2,8 +2,8 @@
 `HttpProtocol`: the asyncio protocol of a connection of `HttpClient`. It corrects what aiohttp buffers and discards.
 
     Rule 1.  A response that nobody has requested ends the connection. aiohttp would queue any number of them.
-    Rule 2.  So do endless headers, trailers and informational responses. aiohttp 3.12 limits none of them.
-    Rule 3.  A body's reader gets all that was received before the connection ended. aiohttp 3.14 pauses its parser
+    Rule 2.  So do endless headers, trailers and informational responses. aiohttp only limits each response.
+    Rule 3.  A body's reader gets all that was received before the connection ended. aiohttp pauses its parser
              together with the transport, and would discard the unparsed bytes.
 """
 
@@ -26,13 +26,12 @@ from pydrm.system.undocumented import provides, require_attributes, require_meth
 require_methods(ResponseHandler, "close", "exception", "feed_data", "pause_reading", "resume_reading")
 require_attributes(RawResponseMessage, RawResponseMessage, "code")
 require_attributes(ResponseHandler, ResponseHandler, "should_close")
-if not aiohttp.__version__.startswith("3.12."):
-    provides(ResponseHandler, "abort", "closing a connection may take longer")
+provides(ResponseHandler, "abort", "closing a connection may take longer")
 
 # A longer line or header makes a response malformed. aiohttp's own limit, 8,190 bytes, is below what some servers send.
 HEADER_BYTES_MAX = 64 * 1024
 
-# How much may arrive in a row without any content. aiohttp 3.14 allows a status line and 128 headers.
+# How much may arrive in a row without any content. aiohttp allows a status line and 128 headers.
 METADATA_BYTES_MAX = 130 * HEADER_BYTES_MAX
 # However short it is, a parsed line takes some 200 bytes. This many allow a 102 (Processing) each second for hours.
 METADATA_LINES_MAX = 30_000
@@ -71,14 +70,11 @@ class HttpProtocol(ResponseHandler):
     def data_received(self, data: bytes) -> None:
         if self._head is not None:
             data = self._record_head(self._head, data)
-        # Until the final response, `_payload` is an earlier one's. An empty one has no length in aiohttp 3.12.
+        # Until the final response, `_payload` is an earlier one's.
         content_bytes = getattr(self._payload, "total_bytes", 0) if self._is_answered else 0
         super().data_received(data)
         if self._is_answered and getattr(self._payload, "total_bytes", 0) != content_bytes:
             self._metadata_bytes = self._metadata_lines = 0
-            # aiohttp 3.12 lists the ends of chunks, and removes them in quadratic time. Only `readchunk` needs them.
-            if type(chunk_ends := getattr(self._payload, "_http_chunk_splits", None)) is list:
-                chunk_ends.clear()
         elif data:
             self._count_metadata(data)
         # aiohttp's C parser doesn't report a malformed chunk to the reader of the body, which would keep waiting.

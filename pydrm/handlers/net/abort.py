@@ -12,9 +12,7 @@ from pydrm.agent.lease.unsent import close_gracefully, resets_on_close, unsent_b
 def abort(transport: asyncio.WriteTransport) -> None:
     """Close *transport* and discard unsent data. Idempotent."""
     stop_sending(transport)
-    # Up to Python 3.11.2, which Debian 12 has, a TLS transport that was closed twice has no `abort` any more.
-    with contextlib.suppress(AttributeError):
-        transport.abort()
+    transport.abort()
 
 
 def stop_sending(transport: asyncio.BaseTransport) -> None:

@@ -9,8 +9,9 @@ import ipaddress
 import socket
 from collections.abc import Callable
 
+from websockets.proxy import Proxy
+
 from pydrm.handlers.net.dial import LookUp
-from pydrm.handlers.net.libraries import Proxy
 from pydrm.system.dns import numeric_host
 
 # RFC 1928, section 6.

@@ -45,8 +45,7 @@ class GuardedConnection(Connection):
             password=address.password or None,
             protocol=2,
             retry=Retry(NoBackoff(), 0),
-            # With a timeout, redis-py writes through `asyncio.wait_for`, which can swallow a cancellation on
-            # Python 3.11. The callers limit the handshake and each reply themselves.
+            # The callers limit the handshake and each reply themselves.
             socket_timeout=None,
         )
         # `_connect` hands its streams over in these. Otherwise every server would look unreachable.

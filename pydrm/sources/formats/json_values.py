@@ -94,7 +94,7 @@ def reject_repeated_keys(data: bytes, names: Collection[str]) -> None:
 
 
 def _at_bracket(text: str, error: json.JSONDecodeError) -> json.JSONDecodeError:
-    """Move a trailing-comma error to the closing bracket, where Python reported it before 3.13."""
+    """Move a trailing-comma error to the closing bracket, where `_cause` recognizes it."""
     if text[error.pos : error.pos + 1] == ",":
         rest = text[error.pos + 1 :].lstrip()
         if rest[:1] in ("}", "]"):

@@ -57,14 +57,13 @@ def logged_runs(log, *, opens_in_s=0.0, reconnector=None, closes_in_s=0.5, repor
     return script
 
 
-async def fail_in_task_group():
-    """Before Python 3.13, this leaves the task's count of cancellations one too high."""
-
-    async def fail():
-        raise ConnectionError
-
-    async with asyncio.TaskGroup() as group:
-        group.create_task(fail())
+async def time_out_by_hand():
+    """Cancel the current task without `uncancel`, which leaves its count of cancellations one too high."""
+    asyncio.current_task().cancel()
+    try:
+        await asyncio.sleep(0)
+    except asyncio.CancelledError:
+        raise TimeoutError from None
 
 
 class SlowToClose:

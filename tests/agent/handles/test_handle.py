@@ -18,7 +18,7 @@ from pydrm.errors import Permanent, Temporary
 from pydrm.handlers.custom import FunctionKind
 from pydrm.testing.held.handle import Held
 from tests.agent import agent_cluster
-from tests.agent.handles.handlers import fail_in_task_group, forever, stay_open
+from tests.agent.handles.handlers import forever, stay_open, time_out_by_hand
 from tests.agent.scripted import Provider, in_virtual_time, raising, responding, working
 from tests.waiting import until
 
@@ -106,13 +106,13 @@ def test_retained_hold_is_invalid_after_release() -> None:
     asyncio.run(scenario())
 
 
-def test_early_close_after_a_failed_task_group_restarts_the_handler() -> None:
+def test_early_close_after_a_handwritten_timeout_restarts_the_handler() -> None:
     runs = []
 
     async def handler(hold: Hold) -> None:
         runs.append(hold.token)
-        with contextlib.suppress(ExceptionGroup):
-            await fail_in_task_group()
+        with contextlib.suppress(TimeoutError):
+            await time_out_by_hand()
         await stay_open(hold)
 
     async def scenario() -> None:

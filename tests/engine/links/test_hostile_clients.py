@@ -397,7 +397,7 @@ def test_node_out_of_descriptors_keeps_its_links_and_resumes_listening(addresses
         greetings = [one.recv(4) for one in waiting]
 
         assert int(arrived) > 10
-        assert int(complaints) in (1, 2)  # Python 3.14 and late 3.13 releases call `accept` twice
+        assert int(complaints) in (1, 2)  # asyncio may call `accept` twice
         assert links == "[+b] [+a]\n"
         assert len(greetings) == 20
         assert set(map(len, greetings)) == {4}

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import gzip
-import sys
 from types import SimpleNamespace
 
 import aiohttp.compression_utils
@@ -77,9 +76,7 @@ def compressed(coding):
         pytest.skip(f"aiohttp cannot decode {coding} here")
     if coding == "br":
         return pytest.importorskip("brotli").compress(CONTENT, quality=1)
-    return pytest.importorskip("compression.zstd" if sys.version_info >= (3, 14) else "backports.zstd").compress(
-        CONTENT
-    )
+    return pytest.importorskip("compression.zstd").compress(CONTENT)
 
 
 @pytest.fixture(scope="module")
@@ -138,21 +135,6 @@ def test_lines_of_a_body_are_not_metadata(run_scenario):
         async with Exchange(OK + b"Content-Length: %d\r\n\r\n%b" % (len(body), body)) as exchange:
             assert [(await exchange.get()).body for _ in range(2)] == [body, body]
             assert len(exchange.writers) == 1
-
-    run_scenario(scenario)
-
-
-def test_ends_of_tiny_chunks_do_not_pile_up_in_a_list(run_scenario):
-    """aiohttp 3.12 would take seconds to pop them from its front. Later versions have a deque."""
-
-    async def scenario():
-        async with Exchange(OK + CHUNKED + b"1\r\nx\r\n" * 1000 + b"0\r\n\r\n") as exchange:
-            response = await exchange.stream()
-            await response._content.wait_eof()
-            ends = response._content._http_chunk_splits
-
-            assert not (ends and isinstance(ends, list))
-            assert await response.read() == b"x" * 1000
 
     run_scenario(scenario)
 

@@ -10,7 +10,6 @@ from tests.handlers.self_signed import SelfSigned
 
 
 def test_a_tls_connection_that_was_closed_twice_can_be_aborted(tmp_path):
-    """Python 3.11.2 raises an AttributeError there."""
     signed = SelfSigned(tmp_path / "server")
 
     async def scenario() -> None:

@@ -158,7 +158,7 @@ def test_descriptor_is_closed_once(
 
 @pytest.mark.parametrize("steps", range(3))
 def test_rejection_after_a_cancellation_is_not_logged(steps: int, run_scenario: RunScenario) -> None:
-    """picows shields its handshake, and Python 3.14 logs the exception of a shielded future that nobody awaits."""
+    """picows shields its handshake, and asyncio may log the exception of a shielded future that nobody awaits."""
     pytest.importorskip("picows")
     kind = BuiltIn(Callbacks(), clock=SystemClock(), random=Random(7), websocket_transport="picows")._make("websocket")
     errors: list[str] = []

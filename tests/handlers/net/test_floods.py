@@ -36,7 +36,7 @@ FLOOD_BYTES = 2 * BUFFERS_MIB << 20
 LISTS = 3_400_000
 # Each takes 64 bytes, or 80 in some versions of Python, and a pointer.
 DECODED_LISTS_MIB = LISTS * 88 >> 20
-# Unless they are postponed, Python 3.11 starts a collection for every 700 lists.
+# Python doesn't collect inside a decoder written in C. With any other, collections would take most of the time.
 COLLECTIONS_MAX = LISTS // 700 // 2
 
 OK = b"HTTP/1.1 200 OK\r\n"

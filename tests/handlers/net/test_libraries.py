@@ -12,9 +12,10 @@ import pytest
 import yaml
 from aiohttp.client_proto import ResponseHandler
 from redis.asyncio.connection import Connection
+from websockets.proxy import parse_proxy
+from websockets.uri import parse_uri
 
 from pydrm import Resource, ResourceManager
-from pydrm.handlers.net.libraries import parse_proxy, parse_uri
 from pydrm.sources.formats.yaml_loader import load_yaml
 from tests.handlers.self_signed import SelfSigned
 from tests.real_kinds.cluster import with_cluster

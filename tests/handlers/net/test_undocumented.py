@@ -75,13 +75,13 @@ OPTIONAL = [
     ("aiohttp body", "set_exception", "reporting a malformed chunk"),
     ("aiohttp protocol", "set_exception", "reporting endless headers"),
     ("aiohttp protocol", "force_close", "keeping a closed connection out of the pool"),
-    ("aiohttp protocol", "" if aiohttp.__version__.startswith("3.12.") else "abort", "ending a postponed close"),
+    ("aiohttp protocol", "abort", "ending a postponed close"),
     ("argparse parser", "_check_value _get_value", "suggesting commands, and rejecting an empty path"),
     ("asyncio loop", "_default_executor", "reporting a full executor"),
     ("asyncio loop", "_transports", "finding a TLS connection during its handshake"),
     ("asyncio TLS protocol", "_ssl_buffer _ssl_buffer_view _app_protocol", "sharing one read buffer"),
     ("asyncio TLS protocol", "_app_transport", "keeping asyncio from logging a rejection with picows"),
-    ("executor job", "run fn args" if sys.version_info < (3, 14) else "run task", "finding to_thread calls"),
+    ("executor job", "run task", "finding to_thread calls"),
     ("json.scanner", "py_make_scanner", "letting other threads run during a long document"),
     ("json decoder", "scan_once", "installing that scanner"),
     ("picows variables", "ws_protocol", "aborting a cancelled handshake"),
@@ -111,7 +111,7 @@ UNCHECKED = [
     ("websockets.utils", "accept_key", "validating the handshake"),
     ("websockets protocol", "uri available_extensions available_subprotocols", "writing the handshake"),
     ("websockets protocol", "close_rcvd close_sent close_rcvd_then_sent", "reporting a close to a sender"),
-    ("pydrm.handlers.net.libraries", "Proxy parse_proxy", "parsing a proxy's URL; websockets has moved them"),
+    ("websockets.proxy", "Proxy parse_proxy", "parsing a proxy's URL"),
 ]
 
 # pydrm doesn't notice if one of these is missing, so only these tests do.
@@ -127,16 +127,6 @@ UNNOTICED_IN_FILES = [
     ("hypercorn", "asyncio/run.py", "def asyncio_worker", "recognizing one by the module `hypercorn.asyncio.run`"),
     ("sse_starlette", "sse.py", "__self__", "letting it find uvicorn's server behind pydrm's signal handler"),
 ]
-
-# These only work around versions that have them, so nothing is lost if a later one doesn't.
-WORKAROUNDS = []
-if aiohttp.__version__.startswith("3.12."):
-    WORKAROUNDS += [("aiohttp body", "_http_chunk_splits", "avoiding quadratic time for small chunks")]
-if sys.version_info < (3, 12):
-    WORKAROUNDS += [
-        ("asyncio.tasks", "_release_waiter", "finding the caller of wait_for"),
-        ("asyncio.Future", "_callbacks", "finding the caller of wait_for"),
-    ]
 
 CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
 
@@ -210,7 +200,7 @@ def test_installed_libraries_have_every_name(run_scenario, loop, tmp_path):
             objects = samples(loop, connection.transport)
             assert not [
                 f"{owner} has no {name}, which pydrm uses for {reason}"
-                for owner, names, reason in REQUIRED + OPTIONAL + UNCHECKED + UNNOTICED + WORKAROUNDS
+                for owner, names, reason in REQUIRED + OPTIONAL + UNCHECKED + UNNOTICED
                 for name in names.split()
                 if not hasattr(objects[owner] if owner in objects else pkgutil.resolve_name(owner), name)
             ]

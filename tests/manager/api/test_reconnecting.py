@@ -92,7 +92,6 @@ def test_first_release_node_sends_nothing_on_a_reconnect_request() -> None:
     assert msgspec.msgpack.decode(encoded(order), type=OldOrder) == OldOrder("btc", 0, True, b"a new key", 10.0)
 
 
-@pytest.mark.skipif(not hasattr(asyncio, "eager_task_factory"), reason="needs Python 3.12")
 def test_reconnect_works_with_an_eager_task_factory() -> None:
     async def scenario() -> None:
         asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)

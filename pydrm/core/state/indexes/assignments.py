@@ -34,7 +34,7 @@ ResourceClass = tuple[int, Requirements]  # (weight, requirements)
 Status = tuple[str, str, int, str]
 Layout = frozenset[tuple[str, int]]  # (node, number of resources)
 
-# Looking up a member of an enum is slow on Python 3.11, and each change needs several.
+# Looking up a member of an enum is slower than a global, and each change needs several.
 _HELD, _OPENING, _RELEASING, _WAITING = Phase.HELD, Phase.OPENING, Phase.RELEASING, Phase.WAITING
 _FAILING = frozenset(condition.value for condition in (Condition.RETRYING, Condition.FAILED, Condition.STUCK))
 

@@ -1,14 +1,12 @@
-"""Reading the stacks of other threads must not crash the interpreter, or change the app's garbage collector."""
+"""Reading the stacks of other threads must not crash the interpreter."""
 
 from __future__ import annotations
 
-import gc
 import subprocess
 import sys
 
 import pytest
 
-from pydrm.system.frames import reading_frames
 from tests.waiting import PATIENCE_S
 
 # Each collection lets the other threads run, as any finalizer may. Their frames keep being freed.
@@ -74,29 +72,3 @@ def test_a_collection_while_stacks_are_read_does_not_crash_the_process(reader):
     )
 
     assert (result.returncode, result.stderr) == (0, "")
-
-
-@pytest.mark.parametrize("enabled", [True, False])
-def test_the_collector_is_left_as_it_was_when_the_last_reader_ends(enabled):
-    first, second = reading_frames(), reading_frames()
-    (gc.enable if enabled else gc.disable)()
-    try:
-        first.__enter__()
-        with second:
-            first.__exit__(None, None, None)
-            assert gc.isenabled() == (enabled and sys.version_info >= (3, 12))
-        assert gc.isenabled() == enabled
-    finally:
-        gc.enable()
-
-
-def test_a_fork_during_a_read_still_collects_garbage():
-    code = """
-import gc, os
-from pydrm.system.frames import reading_frames
-with reading_frames():
-    if not os.fork():
-        os._exit(not gc.isenabled())
-    assert os.wait()[1] == 0
-"""
-    assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0
