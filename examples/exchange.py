@@ -163,7 +163,7 @@ class Exchange:
         try:
             await socket.prepare(request)
             await self._serve(socket)
-        except (ConnectionError, TypeError):
+        except ConnectionError, TypeError:
             # The client is gone. aiohttp raises TypeError if that is noticed while it reads.
             pass
         finally:

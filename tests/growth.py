@@ -12,9 +12,6 @@ import gc
 import signal
 import time
 from collections.abc import Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 # An input 16 times as long takes a linear function 16 times as long, and a quadratic one 256 times.
 _FACTOR = 16
@@ -30,7 +27,7 @@ class _Endless(BaseException):
     pass
 
 
-def is_linear(call: Callable[[T], object], make: Callable[[int], T], size: int = 8000) -> bool:
+def is_linear[T](call: Callable[[T], object], make: Callable[[int], T], size: int = 8000) -> bool:
     """Return whether `call(make(size))` takes linear time. *call* may raise. Use it in the main thread."""
     try:
         for _ in range(_ATTEMPTS):
@@ -42,7 +39,7 @@ def is_linear(call: Callable[[T], object], make: Callable[[int], T], size: int =
     return False
 
 
-def _cpu_s(call: Callable[[T], object], argument: T) -> float:
+def _cpu_s[T](call: Callable[[T], object], argument: T) -> float:
     def interrupt(*_: object) -> None:
         raise _Endless
 

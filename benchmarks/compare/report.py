@@ -54,7 +54,7 @@ class Report:
     def __str__(self) -> str:
         widths = [max(map(len, column)) for column in zip(*self._lines, strict=True)]
         lines = [self._lines[0], ["-" * width for width in widths], *self._lines[1:]]
-        table = "\n".join(f"| {' | '.join(map(str.ljust, line, widths))} |" for line in lines)
+        table = "\n".join(f"| {' | '.join(map(str.ljust, line, widths, strict=True))} |" for line in lines)
         verdict = f"Rows compared: {self.compared}. Worse than {self._baseline}: {', '.join(self.worse) or 'none'}."
         if self._skipped:
             verdict += f" Skipped: {', '.join(self._skipped)}."

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from benchmarks.engine.child import SMALL
 from benchmarks.engine.cluster import Cluster, Node
@@ -32,8 +32,6 @@ PAUSE_S = 2.0  # for the startup work after the nodes have connected
 
 TUNED = {"raftMinTimeout": 0.3, "raftMaxTimeout": 0.6, "appendEntriesPeriod": 0.09, "appendEntriesUseBatch": False}
 BASELINES: Mapping[str, Mapping[str, Any]] = {"PySyncObj alone": {}, "PySyncObj alone, tuned": TUNED}
-
-T = TypeVar("T")
 
 
 def latency(testbed: Testbed) -> None:
@@ -181,7 +179,7 @@ def pydrm_cluster(testbed: Testbed, role: str = "engine", **settings: Any) -> Cl
     return testbed.cluster(role, lease_ttl_s=LEASE_TTL_S, **settings)
 
 
-def watched(testbed: Testbed, cluster: Cluster, measure: Callable[[], T]) -> tuple[list[T], Watch]:
+def watched[T](testbed: Testbed, cluster: Cluster, measure: Callable[[], T]) -> tuple[list[T], Watch]:
     """Return the results of *measure* in each round, and how long the loops were blocked meanwhile."""
     watch = Watch()
     values = []

@@ -5,11 +5,8 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
 
 __all__ = ["batches", "flood", "one_by_one"]
-
-T = TypeVar("T")
 
 
 async def one_by_one(request: Callable[[], Awaitable[object]], count: int, seconds: float) -> list[float]:
@@ -38,7 +35,9 @@ async def flood(request: Callable[[], Awaitable[object]], window: int, seconds: 
     return completed / (time.monotonic() - began_s)
 
 
-async def batches(add: Callable[[Sequence[T]], Awaitable[object]], items: Sequence[T], size: int, window: int) -> float:
+async def batches[T](
+    add: Callable[[Sequence[T]], Awaitable[object]], items: Sequence[T], size: int, window: int
+) -> float:
     """Return the items per second, with *size* in each request and *window* requests in flight."""
     began_s = time.monotonic()
     parts = iter([items[start : start + size] for start in range(0, len(items), size)])

@@ -54,7 +54,7 @@ class PostgresLocks:
         await self._session.execute("NOTIFY peers")
         self.nodes = frozenset([self._node, *[name for name in self._joined if await _is_up(self._session, name)]])
         await self._heartbeat()
-        work = [self._keep_alive(), self._listen(subscriber), *map(self._watch, self._joined, waiters)]
+        work = [self._keep_alive(), self._listen(subscriber), *map(self._watch, self._joined, waiters, strict=True)]
         self._tasks = [spawn(self._until_lost(one)) for one in work]
 
     async def rejoin(self) -> None:

@@ -9,12 +9,9 @@ from __future__ import annotations
 import math
 from dataclasses import replace
 from random import Random
-from typing import TypeVar
 
 from benchmarks.providers.case import LONG_POLL_WAIT_S, Case, Failures, Incident
 from tests.limited.provider import Bucket, Concurrency, Window
-
-T = TypeVar("T")
 
 
 def generate(seed: int) -> Case:
@@ -26,7 +23,7 @@ def generate(seed: int) -> Case:
 
 
 class _Dice(Random):
-    def pick(self, weights: dict[T, int]) -> T:
+    def pick[T](self, weights: dict[T, int]) -> T:
         return self.choices(list(weights), list(weights.values()))[0]
 
     def log_uniform(self, low: float, high: float) -> int:

@@ -47,7 +47,7 @@ def _totals(results: tuple[Result, ...], references: tuple[Result, ...]) -> list
     return [
         f"{median(one.lost_s for one in results):.1f}",
         f"{fmean(one.lost_s for one in results):.1f}",
-        str(sum(map(is_cliff, results, references))),
+        str(sum(map(is_cliff, results, references, strict=True))),
         f"{sum(one.failed.total() for one in results):,}",
         str(sum(one.bans > 0 for one in results)),
     ]
@@ -55,4 +55,4 @@ def _totals(results: tuple[Result, ...], references: tuple[Result, ...]) -> list
 
 def _table(rows: list[list[str]]) -> str:
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return "\n".join("   ".join(map(str.rjust, row, widths)) for row in rows)
+    return "\n".join("   ".join(map(str.rjust, row, widths, strict=True)) for row in rows)

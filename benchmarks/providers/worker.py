@@ -39,7 +39,7 @@ class Worker:
             try:
                 os.write(self._process.stdin.fileno(), pickle.dumps((case, self.version == NAIVE)))
                 reply = pickle.load(self._process.stdout)
-            except (BrokenPipeError, EOFError):
+            except BrokenPipeError, EOFError:
                 reply = "its process has exited"
             if isinstance(reply, str):
                 raise TrialFailed(self, reply)

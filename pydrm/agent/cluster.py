@@ -47,7 +47,7 @@ async def propose_once(proposer: Proposer, command: Command) -> CommandResponse:
     """
     try:
         return await proposer.propose(command, timeout=RESPONSE_TIMEOUT_S)
-    except (Superseded, Outdated):
+    except Superseded, Outdated:
         raise
     except ClusterRefused as error:
         logger.error(

@@ -8,14 +8,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from pydrm import FailureOrigin, Hold, Permanent, Temporary, get_logger, log_context
 
 # As in aiogram. pydrm's own backoff grows to a minute, which is a long time in a chat.
 RETRY_MAX_S = 5
 
-T = TypeVar("T")
 
 _logger = get_logger("pydrm.integrations")
 
@@ -47,7 +45,7 @@ def unreachable(vendor: str, error: Exception) -> Outage:
     return Outage(str(error) or "timed out", "unknown", f"{vendor} did not respond")
 
 
-async def retry(hold: Hold, outage: Outage, attempt: Callable[[], Awaitable[T]]) -> T:
+async def retry[T](hold: Hold, outage: Outage, attempt: Callable[[], Awaitable[T]]) -> T:
     """Report *outage*, repeat *attempt* for as long as it raises another, and return its result."""
     # `Hold.retrying` logs nothing. Only the cause is logged, because the error may quote a token.
     _logger.warning("retrying: %s", outage.cause, extra={"event_name": "resource.retrying", **log_context()})

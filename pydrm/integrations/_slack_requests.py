@@ -11,12 +11,10 @@ import asyncio
 import contextvars
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Executor, Future
-from typing import Any, TypeVar
+from typing import Any
 
 from pydrm import Hold
 from pydrm.integrations._listeners import running_in, until_idle
-
-T = TypeVar("T")
 
 # Undocumented: the modules of the tasks in which an `AsyncApp` runs its listeners and its lazy listeners.
 LISTENER_MODULES = ("slack_bolt.listener.", "slack_bolt.lazy_listener.")
@@ -90,7 +88,7 @@ class Requests:
             job.cancel()
         return list(tasks)
 
-    def submit(self, executor: Executor, request: Request, function: Callable[[], T]) -> Future[T]:
+    def submit[T](self, executor: Executor, request: Request, function: Callable[[], T]) -> Future[T]:
         """Run a listener of *request*. This is called in the thread that dispatches it, which may outlive the run."""
         if self._has_ended:
             job: Future[T] = Future()
@@ -129,7 +127,7 @@ class _WatchedExecutor(Executor):
     def __init__(self, executor: Executor) -> None:
         self._executor = executor
 
-    def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+    def submit[T](self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         if (request := _CURRENT.get(None)) is None:
             return self._executor.submit(fn, *args, **kwargs)
         return request.owner.submit(self._executor, request, lambda: fn(*args, **kwargs))

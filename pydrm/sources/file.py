@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import TypeVar
 
 from pydrm.agent.handles.failure import Origin
 from pydrm.agent.handles.hold import Hold
@@ -29,7 +28,6 @@ from pydrm.system.threads import to_thread
 
 POLL_S = 1.0
 
-T = TypeVar("T")
 
 # The state of a file at one check: the time of its last change, its size and its inode.
 _FileStamp = tuple[int, int, int]
@@ -114,7 +112,7 @@ class _FileFetcher:
     async def close(self) -> None:
         """Nothing stays open."""
 
-    async def _in_thread(self, function: Callable[[], T]) -> T:
+    async def _in_thread[T](self, function: Callable[[], T]) -> T:
         """Call *function*, and show it in the detail if it hangs, as it may on a network file system."""
         assert self._hold is not None, "this fetcher only validates the fields"
         call = Call(self._hold, "reading the file", None, False)

@@ -113,7 +113,7 @@ class FileLimit:
         while step > 0:
             try:
                 resource.setrlimit(resource.RLIMIT_NOFILE, (soft + step, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
-            except (ValueError, OSError):
+            except ValueError, OSError:
                 step //= 2  # macOS has a maximum below its hard limit
             else:
                 text = "raised the open file limit from %d to %d"

@@ -44,7 +44,7 @@ def private_problem(path: str | Path, descriptor: int | None = None) -> str:
     """
     try:
         status = os.stat(path if descriptor is None else descriptor)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""  # the caller cannot read it either, and reports that
     real = os.path.realpath(path)
     if descriptor is not None:

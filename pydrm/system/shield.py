@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-async def shielded(future: asyncio.Future[T]) -> T:
+async def shielded[T](future: asyncio.Future[T]) -> T:
     """
     Like `asyncio.shield`, for a future that may fail.
 

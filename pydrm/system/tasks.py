@@ -10,12 +10,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Coroutine
 from contextvars import Context
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
-def create_lazy_task(
+def create_lazy_task[T](
     work: Coroutine[Any, Any, T],
     *,
     name: str | None = None,

@@ -16,10 +16,7 @@ from collections.abc import Callable, Hashable
 from concurrent.futures import Executor, Future
 from contextlib import suppress
 from functools import partial
-from typing import Any, NamedTuple, ParamSpec, TypeVar
-
-P = ParamSpec("P")
-T = TypeVar("T")
+from typing import Any, NamedTuple
 
 
 class Job(NamedTuple):
@@ -69,10 +66,10 @@ class Pool(Executor):
         """Whether another job might have to wait for a free thread."""
         return len(self._behind) >= self.size
 
-    def submit(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         return self.submit_for(object(), partial(function, *args, **kwargs))
 
-    def submit_for(
+    def submit_for[T](
         self, key: Hashable, function: Callable[[], T], group: Hashable = "", owner: object = None, lane: str = ""
     ) -> Future[T]:
         """Run *function* after all earlier jobs for *key*. Raises RuntimeError if a thread cannot be started."""
@@ -209,7 +206,7 @@ class Pool(Executor):
             return False
 
 
-def without_exit(function: Callable[..., T], *arguments: Any) -> T:
+def without_exit[T](function: Callable[..., T], *arguments: Any) -> T:
     """Call *function*. Exceptions such as SystemExit become a RuntimeError, because they would stop the event loop."""
     try:
         return function(*arguments)
@@ -219,7 +216,7 @@ def without_exit(function: Callable[..., T], *arguments: Any) -> T:
         raise RuntimeError(f"a blocking function raised {type(error).__name__}") from error
 
 
-def attempt(future: Future[T], function: Callable[[], T]) -> Callable[[], None]:
+def attempt[T](future: Future[T], function: Callable[[], T]) -> Callable[[], None]:
     """Call *function* unless *future* is cancelled. Return a function that passes the outcome to *future*."""
     if not future.set_running_or_notify_cancel():
         return lambda: None
@@ -232,7 +229,7 @@ def attempt(future: Future[T], function: Callable[[], T]) -> Callable[[], None]:
 _own = Pool(32, "pydrm-work")
 
 
-async def to_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+async def to_thread[**P, T](function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
     """Like `asyncio.to_thread`, but on pydrm's own threads."""
     call = partial(contextvars.copy_context().run, function, *args, **kwargs)
     return await asyncio.get_running_loop().run_in_executor(_own, call)

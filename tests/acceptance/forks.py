@@ -61,7 +61,7 @@ class Fork:
         self._teller.settimeout(timeout_s)
         try:
             (number,) = NUMBER.unpack(self._teller.recv(NUMBER.size))
-        except (BlockingIOError, TimeoutError):
+        except BlockingIOError, TimeoutError:
             raise subprocess.TimeoutExpired(self._arguments, timeout_s or 0) from None
         return int(number)
 

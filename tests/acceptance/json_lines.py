@@ -5,14 +5,12 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 __all__ = ["JsonLines"]
 
-Line = TypeVar("Line")
 
-
-class JsonLines(Generic[Line]):
+class JsonLines[Line]:
     """
     The lines of the files in *directory* that match *pattern*, each a JSON object that *make* is called with.
 

@@ -12,7 +12,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from tests.waiting import poll_interval
 
@@ -27,7 +27,6 @@ SERVERS = {
 PRELOADED = [*SERVERS["gunicorn"], "--preload"]
 # What each worker adds, and what it adds and removes.
 KEPT = ["r0", "r1", "r2", "r3"]
-T = TypeVar("T")
 
 
 class Server:
@@ -126,7 +125,7 @@ class Server:
     def _living(self) -> list[int]:
         return [int(path.name) for path in self._sockets.iterdir() if listens(path)]
 
-    def _wait(self, look: Callable[[], T | None]) -> T:
+    def _wait[T](self, look: Callable[[], T | None]) -> T:
         deadline_s = time.monotonic() + PATIENCE_S
         while (found := look()) is None:
             assert time.monotonic() < deadline_s, self.log.read_text()[-3000:]

@@ -128,7 +128,7 @@ def test_changed_resources_are_all_read_or_rejected(
 
     try:
         found = runner.run(bodies.resources_in(request_of(data, content_type)))
-    except (ConfigurationError, InvalidResource):
+    except ConfigurationError, InvalidResource:
         return
 
     assert found == [*map(Resource.from_dict, bodies.definitions(content_type, data))]

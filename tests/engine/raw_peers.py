@@ -83,5 +83,5 @@ class RawPeer:
         try:
             while True:
                 frames.append(await self.receive())
-        except (EOFError, ConnectionError):
+        except EOFError, ConnectionError:
             return frames

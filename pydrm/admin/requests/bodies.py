@@ -7,7 +7,7 @@ from __future__ import annotations
 import asyncio
 from contextvars import ContextVar
 from math import inf
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from aiohttp import web
@@ -73,8 +73,6 @@ _raw_line_decoder = msgspec.json.Decoder(msgspec.Raw)
 
 # msgspec does not wrap the errors for invalid strings and deep nesting.
 _UNREADABLE = (msgspec.DecodeError, UnicodeError, RecursionError)
-
-T = TypeVar("T")
 
 
 @prepare_decoding
@@ -191,7 +189,7 @@ class Release(msgspec.Struct, forbid_unknown_fields=True):
     reason: str
 
 
-async def body(request: web.Request, type: type[T], form: str) -> T:
+async def body[T](request: web.Request, type: type[T], form: str) -> T:
     """
     Read the JSON body of *request* as *type*.
 

@@ -6,17 +6,14 @@ import heapq
 import math
 from collections.abc import Hashable
 from itertools import count
-from typing import Generic, TypeVar
 
 from pydrm.core.decide.timeline import Ages
 from pydrm.core.state.state import State
 
-K = TypeVar("K", bound=Hashable)
-
 _ENTRIES_IDLE_MAX = 64
 
 
-class TimerQueue(Generic[K]):
+class TimerQueue[K: Hashable]:
     """
     A queue for a large number of timers.
 

@@ -15,7 +15,7 @@ import sys
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from pydrm.cli.exits import Exit, Failed
 from pydrm.cli.listing import repeated
@@ -37,8 +37,6 @@ _CA = "ca"
 _NAME = re.compile(r"[A-Za-z0-9._-]{1,64}")
 _SECRET = 0o600
 _PUBLIC = 0o644
-
-T = TypeVar("T")
 
 
 def configure_certs(parser: argparse.ArgumentParser) -> None:
@@ -199,7 +197,7 @@ def _check_name(name: str, what: str) -> None:
         raise Failed(f"{what}: must be 1 to 64 letters, digits, '.', '_' or '-', not {name!r}", exit=Exit.USAGE)
 
 
-def _read_or_fail(read: Callable[[], T], path: Path) -> T:
+def _read_or_fail[T](read: Callable[[], T], path: Path) -> T:
     """Return the result of *read*, which reads *path*; turn its errors into `Failed`."""
     try:
         return read()

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import attrs
 
@@ -32,7 +32,6 @@ from pydrm.text.plural import counted
 
 _ATTEMPTS = 10
 
-T = TypeVar("T")
 
 _TRUNCATED, _COMMITTED = "cut", "committed"
 
@@ -113,7 +112,7 @@ def _verify(arguments: argparse.Namespace) -> Exit:
     return Exit.OK
 
 
-def read_retrying(directory: str, read: Callable[[Path], T]) -> T:
+def read_retrying[T](directory: str, read: Callable[[Path], T]) -> T:
     """Call *read* with a data directory that may be in use. Turn an OSError into `Failed`."""
     for _ in range(_ATTEMPTS):
         try:

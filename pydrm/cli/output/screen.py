@@ -59,7 +59,7 @@ def _keyboard() -> Iterator[int | None]:
     try:
         descriptor = sys.stdin.fileno()
         settings = termios.tcgetattr(descriptor)
-    except (OSError, termios.error):
+    except OSError, termios.error:
         settings = None
     if settings is None or _is_in_background(descriptor):
         yield None

@@ -5,12 +5,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Hashable, Iterable
-from typing import Generic, TypeVar
-
-K = TypeVar("K", bound=Hashable)
 
 
-class CachedFilter(Generic[K]):
+class CachedFilter[K: Hashable]:
     """
     Tracks the keys of one table that satisfy one predicate. For the writer thread only.
 

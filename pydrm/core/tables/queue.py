@@ -8,14 +8,11 @@ oldest items were removed, every search for the oldest item would scan their emp
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 _RANGE_BITS = 14
 
 
-class Queue(Generic[T]):
+class Queue[T]:
     """
     A collection of items ordered by number.
 

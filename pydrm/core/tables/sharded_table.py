@@ -16,17 +16,13 @@ from abc import ABC, abstractmethod
 from collections.abc import Hashable, Iterator, ValuesView
 from functools import reduce
 from operator import iadd
-from typing import Generic, TypeVar
 
 from pydrm.core.tables.table import MODULUS, Digestible, fingerprint
 
 SHARDS = 2048
 
-K = TypeVar("K", bound=Hashable)
-R = TypeVar("R", bound=Digestible)
 
-
-class ShardedTable(ABC, Generic[K, R]):
+class ShardedTable[K: Hashable, R: Digestible](ABC):
     """
     A table whose records are spread over many dicts. It is used like a `Table`.
 

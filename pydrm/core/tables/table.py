@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterator
 from hashlib import blake2b
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
 
@@ -27,12 +27,7 @@ class Digestible(Protocol):
         """Return the values to hash, in a fixed order: strings, numbers, bytes, enums, None and tuples of these."""
 
 
-G = TypeVar("G", bound=Hashable)
-K = TypeVar("K", bound=Hashable)
-R = TypeVar("R", bound=Digestible)
-
-
-class Table(dict[K, R]):
+class Table[K: Hashable, R: Digestible](dict[K, R]):
     """
     A dict of records with a digest. Modify it only through `put` and `drop`.
 
@@ -67,7 +62,7 @@ class Table(dict[K, R]):
         return [list(self.values())]
 
 
-class ShortTable(Table[K, R]):
+class ShortTable[K: Hashable, R: Digestible](Table[K, R]):
     """A small table of frequently changing records. It caches their hashes, so each record is hashed once."""
 
     __slots__ = ("_fingerprints",)
@@ -98,7 +93,7 @@ def fingerprint(record: Digestible) -> int:
     return int.from_bytes(hashed.digest(), "big")
 
 
-class GroupedTable(Generic[G, K, R]):
+class GroupedTable[G: Hashable, K: Hashable, R: Digestible]:
     """
     One table per group, with a combined digest. Modify it only through `put`, `drop` and `drop_group`.
 

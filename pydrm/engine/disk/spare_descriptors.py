@@ -11,13 +11,10 @@ import contextlib
 import errno
 import os
 from collections.abc import Callable
-from typing import ParamSpec, TypeVar
 
 # A node needs about four at a time. The rest make up for those that another thread takes first.
 SPARE = 16
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
 # Shared by all nodes of the process. There is no lock, which a forked child could inherit; each operation is atomic.
 _spares: list[int] = []
@@ -44,7 +41,7 @@ def refill() -> None:
             _spares.append(os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC))
 
 
-def with_spare(opens: Callable[P, T], *arguments: P.args, **keywords: P.kwargs) -> T:
+def with_spare[**P, T](opens: Callable[P, T], *arguments: P.args, **keywords: P.kwargs) -> T:
     """Call *opens*, which opens one file. If there is no descriptor left, close a spare and retry."""
     try:
         while True:

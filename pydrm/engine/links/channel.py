@@ -137,7 +137,7 @@ class Channel:
             # The public method returns DER, which the standard library cannot parse.
             chain = self._tls._sslobj.get_verified_chain()  # type: ignore[attr-defined]
             return [Certificate.of(issuer.get_info()) for issuer in chain[1:]]
-        except (AttributeError, KeyError, TypeError):
+        except AttributeError, KeyError, TypeError:
             warn_missing(self._tls, "_sslobj.get_verified_chain with get_info", "pydrm cannot report a CA that expires")
             return []
 

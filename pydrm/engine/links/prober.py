@@ -46,7 +46,7 @@ class Prober:
                     with suppress(OSError):
                         return await self._exchange(other, probe, CONNECT_TIMEOUT_S)
                 return await self._exchange(last, probe, None)
-        except (OSError, ValueError, OverflowError):
+        except OSError, ValueError, OverflowError:
             return SILENT
 
     async def _exchange(self, to: Address, probe: Probe, connect_timeout_s: float | None) -> ProbeResponse | str:

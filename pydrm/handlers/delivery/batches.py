@@ -10,16 +10,13 @@ is too large for the database's timeout, and it finds the one message that the c
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import attrs
 
 from pydrm.agent.handles.message import Message
 from pydrm.core.state.records.resource import Json
 from pydrm.handlers.delivery.decoding import PositionFinder
-
-T = TypeVar("T")
-M = TypeVar("M", bound=Message)
 
 
 @attrs.frozen
@@ -34,7 +31,7 @@ class BatchCallback:
         return self.function([message])
 
 
-class Batch(Generic[T, M]):
+class Batch[T, M: Message]:
     """
     One instance serves a connection. Fill `data` and `decode` it; then `call` and `remove_called` until it is empty.
 
@@ -68,7 +65,7 @@ class Batch(Generic[T, M]):
         for data in self.data:
             try:
                 self.messages.append(message_of(data))
-            except (ValueError, RecursionError):
+            except ValueError, RecursionError:
                 # It is reported when it is removed. If it is dropped before that, it would otherwise count twice.
                 self.messages.append(None)
         return sum(message is not None for message in self.messages)
@@ -110,7 +107,7 @@ class Batch(Generic[T, M]):
         return removed
 
 
-def _last_positions(path: PositionFinder, messages: list[M]) -> list[Json]:
+def _last_positions[M: Message](path: PositionFinder, messages: list[M]) -> list[Json]:
     positions = []
     for message in reversed(messages):
         position = path.of(message.data)

@@ -52,7 +52,7 @@ def held_back_as(resource: Resource) -> str:
             if secrets:
                 return text.rpartition("://")[2][:GROUP_CHARACTERS_MAX]
         return _server(text)
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         return ""
 
 

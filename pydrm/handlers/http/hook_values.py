@@ -12,7 +12,6 @@ import re
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from contextlib import asynccontextmanager
 from math import inf
-from typing import Generic, TypeVar
 from urllib.parse import unquote, urlsplit
 
 import attrs
@@ -31,8 +30,6 @@ from pydrm.text.redaction import REDACTED_CHARACTERS_MAX, redact
 
 # Matches a URL query in an error message. HTTP clients show the requested URL, including its signature.
 _QUERY = re.compile(r"(https?://[^\s?'\"]*)(\?[^\s'\"]+)?")
-
-T = TypeVar("T")
 
 
 def checked_headers(value: object, field: str) -> dict[str, str]:
@@ -57,7 +54,7 @@ def checked_max_age(value: object) -> float | None:
     return value
 
 
-class ConnectValues(Generic[T]):
+class ConnectValues[T]:
     """
     What *hook* sets on *connect*, which the hold redacts from now on. Create it before the hook runs.
 

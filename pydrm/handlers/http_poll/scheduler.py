@@ -164,7 +164,7 @@ class Scheduler:
                 interval_s = plan.interval_s if claim is Claim.JOINING else 0.0
                 claimed = self._due_at(replace(before, interval_s=interval_s), self._next_due_s())
                 await progress.commit(claimed, patience_s=self._patience_s)
-        except (asyncio.CancelledError, Fenced):
+        except asyncio.CancelledError, Fenced:
             # Nothing was sent, so the next holder must send this poll.
             progress.move_to(before)
             raise

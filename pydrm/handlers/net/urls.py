@@ -35,7 +35,7 @@ def as_sent(url: str) -> str:
     try:
         read = URL(url)
         origin = f"{read.scheme}://{read.raw_authority}"
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         # yarl raises IndexError for "http://[]@", and its messages quote parts of the URL, which may be a secret.
         raise ValueError("the url has an invalid host or port") from None
     query = _NOT_ALLOWED.sub(_encoded, query.replace(" ", "+"))

@@ -131,7 +131,7 @@ class _Check:
                 continue
             try:
                 primary, confirmed_ms = await find_primary(group, group.sentinels, hold, shared=True)
-            except (ConnectionLost, Fenced):
+            except ConnectionLost, Fenced:
                 continue  # the primary works without its Sentinels
             finally:
                 # An unreachable Sentinel does not mean that this node cannot reach the resource.

@@ -258,7 +258,7 @@ def key_of(secret: str) -> bytes:
         # The libraries of Standard Webhooks accept a key without its padding.
         encoded = secret.removeprefix(_PREFIX)
         key = b64decode(encoded + "=" * (-len(encoded) % 4), validate=True)
-    except (Error, ValueError):
+    except Error, ValueError:
         raise ValueError(f"must be {_PREFIX} followed by a base64 key") from None
     if len(key) not in _KEY_BYTES:
         raise ValueError(f"must hold a key of {_KEY_BYTES[0]} to {_KEY_BYTES[-1]} bytes, not {len(key)}")

@@ -53,7 +53,7 @@ def _url(url: object) -> tuple[str, WebSocketURI]:
     try:
         if isinstance(url, str) and url.isprintable() and " " not in url:
             return url_parts(url)
-    except (ValueError, InvalidURI):
+    except ValueError, InvalidURI:
         pass
     raise Temporary("on_connect set an invalid URL: expected ws:// or wss://, a host, and no spaces")
 

@@ -11,7 +11,7 @@ import asyncio
 import random
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 from pydrm.agent.checkpoints.waiters import Waiter
 from pydrm.agent.handles.handle import Handle
@@ -40,7 +40,7 @@ from pydrm.testing.held.cluster import HeldCluster, discarding_store
 __all__ = ["Held", "until"]
 
 # A manager's `on_message` callbacks, or functions by name.
-AppCallbacks: TypeAlias = ResourceManager | Mapping[str, Callable[[Any], object]]
+type AppCallbacks = ResourceManager | Mapping[str, Callable[[Any], object]]
 
 
 async def until(condition: Callable[[], bool], timeout_s: float = 10) -> None:

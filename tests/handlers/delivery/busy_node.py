@@ -77,7 +77,7 @@ class BusyNode(Feed):
         yield
         watching.cancel()
         assert counts[-1] == len(self.blocks) > counts[0]
-        assert max(map(int.__sub__, counts[1:], counts)) <= CALLS_MAX
+        assert max(map(int.__sub__, counts[1:], counts, strict=False)) <= CALLS_MAX
 
     @property
     def lost(self):

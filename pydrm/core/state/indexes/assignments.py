@@ -15,7 +15,6 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Mapping
 from heapq import merge
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -24,9 +23,6 @@ from pydrm.core.state.records.nodes import Incarnation
 from pydrm.core.state.records.requirements import Requirements
 from pydrm.core.tables.cached_filter import CachedFilter
 from pydrm.core.tables.queue import Queue
-
-K = TypeVar("K", bound=Hashable)
-T = TypeVar("T")
 
 ResourceClass = tuple[int, Requirements]  # (weight, requirements)
 
@@ -386,7 +382,7 @@ def _number(item: tuple[int, object]) -> int:
     return item[0]
 
 
-def _put(queues: dict[K, Queue[T]], key: K, number: int, item: T) -> bool:
+def _put[K: Hashable, T](queues: dict[K, Queue[T]], key: K, number: int, item: T) -> bool:
     """Add *item* to the queue for *key*, and return whether the queue was created."""
     queue = queues.get(key)
     is_new = queue is None
@@ -396,7 +392,7 @@ def _put(queues: dict[K, Queue[T]], key: K, number: int, item: T) -> bool:
     return is_new
 
 
-def _drop(queues: dict[K, Queue[T]], key: K, number: int) -> bool:
+def _drop[K: Hashable, T](queues: dict[K, Queue[T]], key: K, number: int) -> bool:
     """Remove an item from the queue for *key*, and return whether the queue became empty and was deleted."""
     queue = queues[key]
     queue.drop(number)
@@ -406,7 +402,7 @@ def _drop(queues: dict[K, Queue[T]], key: K, number: int) -> bool:
     return True
 
 
-def _count(counts: dict[K, int], key: K, difference: int) -> None:
+def _count[K: Hashable](counts: dict[K, int], key: K, difference: int) -> None:
     total = counts.get(key, 0) + difference
     if total:
         counts[key] = total
@@ -414,7 +410,7 @@ def _count(counts: dict[K, int], key: K, difference: int) -> None:
         del counts[key]
 
 
-def _count_at(table: dict[str, dict[K, int]], name: str, key: K, difference: int) -> None:
+def _count_at[K: Hashable](table: dict[str, dict[K, int]], name: str, key: K, difference: int) -> None:
     counts = table.get(name)
     if counts is None:
         counts = table[name] = {}

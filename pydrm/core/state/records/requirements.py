@@ -93,7 +93,7 @@ def requirements_of(definition: Definition) -> Requirements:
     kind = definition.kind
     try:
         fields = _READERS.get(kind, _read)(definition.fields)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
         return Requirements(kind)
     try:
         return _known[kind, fields]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from binascii import crc32
-from typing import TypeVar
 
 from pydrm.core.state.records.assignments import Assignment, AssignmentKey
 from pydrm.core.state.records.checkpoints import Checkpoint, KeptCheckpoint
@@ -25,10 +24,7 @@ class RecordTable(ShardedTable[str, Record]):
         return name
 
 
-S = TypeVar("S", Assignment, Checkpoint)
-
-
-class _SlotTable(ShardedTable[AssignmentKey, S]):
+class _SlotTable[S: (Assignment, Checkpoint)](ShardedTable[AssignmentKey, S]):
     """Records by (resource id, slot)."""
 
     __slots__ = ()
