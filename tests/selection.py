@@ -20,7 +20,7 @@ import pytest
 TESTS = Path(__file__).parent
 
 MARKERS = (
-    "costly: left out by plain `tox`, but not by `late` or on other Python versions; see tests/selection.py",
+    "costly: left out by plain `tox`, but not by `late`; see tests/selection.py",
     "sampled(every): plain `tox` runs one in so many cases, and the others are `costly`",
 )
 

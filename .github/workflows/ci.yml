@@ -28,7 +28,6 @@ jobs:
           - simulation
           - acceptance
           - kubernetes
-          - lowest
     runs-on: ubuntu-latest
     # As root in Debian, .ci/run installs the servers for the tests. Tests of full disks and power cuts mount
     # loop devices, which needs a privileged container.

@@ -78,7 +78,7 @@ class Opened:
 
 @asynccontextmanager
 async def stage() -> AsyncIterator[None]:
-    """Wait for exclusive use of this cluster's addresses, which the same test on another Python may hold."""
+    """Wait for exclusive use of this cluster's addresses, which another test process may hold."""
     with socket.socket() as lock:
         async with asyncio.timeout(300):
             while True:

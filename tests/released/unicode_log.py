@@ -2,7 +2,7 @@
 Generates `stored/unicode.log.xz`: a random log whose free texts have characters that only some Python versions know.
 
 Each entry is stored with the last 32 bits of the digest after it. After adding a command or a Unicode version, run
-`python -m tests.released.unicode_log`, and then `test_unicode_log.py` on the oldest and the newest Python.
+`python -m tests.released.unicode_log`, and then `test_unicode_log.py` on each supported Python.
 
 The log avoids two known exceptions, which wait for protocol 10 (see docs/decisions/README.md):
 

@@ -80,8 +80,7 @@ class ShardedTable[K: Hashable, R: Digestible](ABC):
         return [(self._key(name, record), record) for name, record in rows]
 
     def _copies(self) -> Iterator[dict[str, R]]:
-        # Iterating over a dict allocates objects, which may trigger garbage collection and a switch to a thread that
-        # modifies the dict. Copying does not.
+        # While a loop runs over a dict, another thread may modify it. Nothing interrupts a copy.
         return map(dict.copy, list(self._shards.values()))
 
     def share(self) -> list[ValuesView[R]]:

@@ -114,7 +114,6 @@ def test_without_send_no_request_leaves_and_the_status_says_why(fields: dict, mo
 def test_redis_gets_the_password_only_with_a_certificate_for_its_host(
     host: str, is_trusted: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):
-    """By default, redis 5 does not check the hostname."""
     signed = SelfSigned(tmp_path / "redis")
     monkeypatch.setenv("SSL_CERT_FILE", str(signed.certificate))
     received = bytearray()
