@@ -1,8 +1,8 @@
 """
 Runs a node after asyncio was unloaded and imported again, as `ddtrace-run` does if gevent is installed.
 
-The first request of a webhook and every request of a poll time out. Prints the node's problem once both were failing,
-the webhook's event has arrived, and a checkpoint is saved.
+The argument names the event loop. The first request of a webhook and every request of a poll time out. Prints
+the node's problem once both were failing, the webhook's event has arrived, and a checkpoint is saved.
 """
 
 import importlib
@@ -10,6 +10,8 @@ import os
 import sys
 
 importlib.import_module("asyncio")
+LOOP = sys.argv[1]
+new_loop = importlib.import_module("uvloop").new_event_loop if LOOP == "uvloop" else None
 for name in [name for name in sys.modules if name.lstrip("_").partition(".")[0] == "asyncio"]:
     del sys.modules[name]
 
@@ -57,4 +59,4 @@ async def main():
     os._exit(0)  # in such a process, a TaskGroup takes each cancellation for an error
 
 
-asyncio.run(main())
+asyncio.run(main(), loop_factory=new_loop)

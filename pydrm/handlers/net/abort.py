@@ -12,7 +12,9 @@ from pydrm.agent.lease.unsent import close_gracefully, resets_on_close, unsent_b
 def abort(transport: asyncio.WriteTransport) -> None:
     """Close *transport* and discard unsent data. Idempotent."""
     stop_sending(transport)
-    transport.abort()
+    # Some Python releases raise this for a transport that has finished closing (CPython issue 156512).
+    with contextlib.suppress(AttributeError):
+        transport.abort()
 
 
 def stop_sending(transport: asyncio.BaseTransport) -> None:
