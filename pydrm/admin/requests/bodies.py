@@ -13,7 +13,7 @@ import msgspec
 from aiohttp import web
 from aiohttp.http import HttpProcessingError
 
-from pydrm.core.codec import check_size, prepare_decoding
+from pydrm.core.codec import check_size
 from pydrm.core.state.records.resource import FIELDS_BYTES_MAX, Resource
 from pydrm.errors import ConfigurationError, InvalidResource
 from pydrm.sources.formats.json_values import RepeatedKey, reject_repeated_keys
@@ -75,28 +75,23 @@ _raw_line_decoder = msgspec.json.Decoder(msgspec.Raw)
 _UNREADABLE = (msgspec.DecodeError, UnicodeError, RecursionError)
 
 
-@prepare_decoding
 class SettingsChange(msgspec.Struct, forbid_unknown_fields=True):
     lease_ttl: float | str
 
 
-@prepare_decoding
 class Init(msgspec.Struct, forbid_unknown_fields=True):
     replicas: int
     replaces: str = ""
 
 
-@prepare_decoding
 class Recovery(msgspec.Struct, forbid_unknown_fields=True):
     force: bool = False
 
 
-@prepare_decoding
 class Voter(msgspec.Struct, forbid_unknown_fields=True):
     name: str
 
 
-@prepare_decoding
 class Sending(msgspec.Struct, forbid_unknown_fields=True):
     id: str
     text: str | None = None
@@ -108,36 +103,30 @@ class Sending(msgspec.Struct, forbid_unknown_fields=True):
         return self.base64 if self.text is None else self.text if self.base64 is None else None
 
 
-@prepare_decoding
 class CheckpointChange(msgspec.Struct, forbid_unknown_fields=True):
     id: str
     value: Any = msgspec.UNSET
     base64: bytes | None = None
 
 
-@prepare_decoding
 class Group(msgspec.Struct, forbid_unknown_fields=True):
     group: str
 
 
-@prepare_decoding
 class Ids(msgspec.Struct, forbid_unknown_fields=True):
     ids: list[str]
 
 
-@prepare_decoding
 class Move(msgspec.Struct, forbid_unknown_fields=True):
     id: str
     node: str
 
 
-@prepare_decoding
 class Replay(msgspec.Struct, forbid_unknown_fields=True):
     resource: str | None = None
     event_ids: list[str] | None = None
 
 
-@prepare_decoding
 class Discard(Replay):
     waiting: bool = False
 
@@ -154,36 +143,30 @@ class _Event(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
         return self.payload if self.base64 is None else self.base64
 
 
-@prepare_decoding
 class EventToPublish(_Event, kw_only=True):
     event_id: str | None = None
     to: str | None = None
 
 
-@prepare_decoding
 class EventToTest(_Event, kw_only=True):
     resource: str
 
 
-@prepare_decoding
 class Pause(msgspec.Struct, forbid_unknown_fields=True):
     ids: list[str]
     reason: str = ""
 
 
-@prepare_decoding
 class Reconnection(msgspec.Struct, forbid_unknown_fields=True):
     id: str
     reason: str = ""
 
 
-@prepare_decoding
 class Refresh(msgspec.Struct, forbid_unknown_fields=True):
     id: str
     force: bool = False
 
 
-@prepare_decoding
 class Release(msgspec.Struct, forbid_unknown_fields=True):
     id: str
     reason: str
