@@ -1,9 +1,8 @@
 """
 Decides which tests a run collects, and keeps collecting them cheap. tests/conftest.py installs these hooks.
 
-Plain `tox` leaves out the tests that are `slow` or `costly`, and `tox -e slow,pure` runs them. `tox -e late` and the
-quick runs on other Python versions only leave out the `slow` ones. So mark an expensive test as `costly` if it depends
-on threads, cancellation, real time or the interpreter.
+Plain `tox` leaves out the tests that are `slow` or `costly`, and `tox -e slow,pure` runs them. `tox -e late` only
+leaves out the `slow` ones. So mark an expensive test as `costly` if it depends on threads, cancellation or real time.
 """
 
 from __future__ import annotations
