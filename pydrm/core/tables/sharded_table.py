@@ -6,8 +6,9 @@ shard is chosen by a checksum of the resource id; `hash` is unsuitable because i
 would the iteration order. Sharing is copy-on-write: the table marks every shard as shared, and copies a shard before
 the next write to it.
 
-The garbage collector scans every dict that may hold a collectable object, such as a tuple key. The shards therefore
-only map plain strings to untracked records, and an assignment's slot is encoded in the shard number.
+A full garbage collection reads every shard, and would spend much longer on a collectable object, such as a tuple key.
+The shards therefore only map plain strings to untracked records, and an assignment's slot is encoded in the shard
+number.
 """
 
 from __future__ import annotations

@@ -11,6 +11,7 @@ import pytest
 from pydrm.core.state.records.assignments import Assignment, Phase
 from pydrm.core.state.records.definitions import Definition, Record
 from pydrm.core.state.records.tables import AssignmentTable, RecordTable
+from pydrm.core.tables.sharded_table import SHARDS
 from pydrm.core.tables.table import Table
 from tests.core.build import add, cluster, numbered
 
@@ -136,7 +137,7 @@ def test_full_read_is_safe_during_concurrent_writes():
 
 
 @pytest.mark.slow
-def test_gc_work_does_not_grow_with_the_number_of_resources():
+def test_resources_add_no_tracked_objects_except_shards():
     """The GC visits every tracked object, and the node stalls meanwhile."""
     machine = cluster("a", "b", "c", resources=numbered(100), checked=False)
 
@@ -148,4 +149,4 @@ def test_gc_work_does_not_grow_with_the_number_of_resources():
     for start in range(0, 5000, 500):
         machine.apply(add(*(f"more-{number}" for number in range(start, start + 500))))
 
-    assert seen() - few < 100
+    assert seen() - few < 2 * SHARDS + 100 < 5000  # of the records and of the assignments
