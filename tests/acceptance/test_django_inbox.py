@@ -46,7 +46,8 @@ def test_runnode_stores_messages_and_answers_searches(tmp_path: Path, reloads: b
     subprocess.run([*manage, "migrate", "inbox"], cwd=project, env=ENVIRONMENT, capture_output=True, check=True)
     stack = contextlib.ExitStack()
     variables = stack.enter_context(without_warnings("django_inbox"))
-    database = stack.enter_context(contextlib.closing(sqlite3.connect(project / "inbox.db", 30, isolation_level=None)))
+    database = sqlite3.connect(project / "inbox.db", timeout=30, isolation_level=None)
+    stack.callback(database.close)
     database.execute("insert into inbox_customer values (1, 'ann', 'secret')")
     admin = f"127.0.0.1:{stack.enter_context(Ports()).reserve()}"
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
+import inspect
 import json
 import os
 import socket
@@ -163,7 +164,7 @@ class World:
         async def coroutine(argument):
             return await function(argument) if self._is_troubled and function else None
 
-        return coroutine if function is None or asyncio.iscoroutinefunction(function) else plain
+        return coroutine if function is None or inspect.iscoroutinefunction(function) else plain
 
     def _record(self, message):
         self.provider.arrived_at[message.resource.id].setdefault(int(message.data["n"]), self.cluster.clock.now())

@@ -103,7 +103,7 @@ async def database_outage(demo):
     """The outage is visible, a connection can move during it, and a stopping process waits for its end."""
     stopped, _ = await demo.holders()
     await demo.catch_up()
-    with contextlib.closing(sqlite3.connect(demo.database.path, PATIENCE_S, check_same_thread=False)) as lock:
+    with contextlib.closing(sqlite3.connect(demo.database.path, timeout=PATIENCE_S, check_same_thread=False)) as lock:
         await asyncio.to_thread(lock.execute, "begin exclusive")
         await next_outage_report(demo, stopped)
         async with asyncio.timeout(PATIENCE_S):
