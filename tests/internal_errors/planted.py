@@ -13,6 +13,7 @@ import subprocess
 import sys
 import threading
 
+import aiomqtt
 import pytest
 import uvloop
 
@@ -43,9 +44,9 @@ async def call_soon(callback, *arguments) -> None:
     await asyncio.sleep(0)
 
 
-async def leave_a_failed_future() -> None:
+async def leave_a_failed_future(error: type[Exception] = ConnectionResetError) -> None:
     garbage.append(asyncio.get_running_loop().create_future())
-    garbage[-1].set_exception(ConnectionResetError())
+    garbage[-1].set_exception(error("disconnected"))
 
 
 def test_fails_for_a_bug_event(caplog):
@@ -102,6 +103,11 @@ def test_fails_for_the_watchdog():
 
 def test_passes_for_an_app():
     asyncio.run(call_soon(lambda: one_line(None)))
+
+
+def test_passes_for_a_future_of_an_sdk():
+    asyncio.run(leave_a_failed_future(aiomqtt.MqttError))
+    garbage.clear()
 
 
 @pytest.mark.plants_bug

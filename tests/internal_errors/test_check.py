@@ -23,7 +23,7 @@ def test_each_planted_error_fails_its_test_and_no_other():
     output = run_planted().stdout
 
     ran, failed = (re.findall(rf"^{word} \S+::(\S+)", output, re.MULTILINE) for word in ("PASSED", "ERROR"))
-    assert len(ran) == 16, output
+    assert len(ran) == 17, output
     assert failed == [name for name in ran if name.startswith("test_fails_")], output
 
 

@@ -17,7 +17,7 @@ from pathlib import Path
 from traceback import extract_tb, format_exception
 
 import pydrm
-from pydrm.system.bugs import has_app_frames, modules_of, observers, record_bug
+from pydrm.system.bugs import _NOT_APP_PACKAGES, has_app_frames, modules_of, observers, record_bug
 
 PACKAGE = f"{Path(pydrm.__file__).parent}/"
 
@@ -109,8 +109,9 @@ def _is_own(error: BaseException) -> bool:
     if isinstance(error, BaseExceptionGroup):
         return any(map(_is_own, error.exceptions))
     # A callback with the wrong arguments has no frame, and neither has an exception that was only set on a future.
+    # An SDK such as aiomqtt may leave one of its own class there.
     if isinstance(error, TypeError) or error.__traceback__ is None:
-        return True
+        return type(error).__module__.partition(".")[0] in _NOT_APP_PACKAGES
     # The tests' servers use pydrm's other libraries too.
     return any(module.partition(".")[0] in ("pydrm", "picows") for module in modules_of(error))
 
