@@ -225,7 +225,10 @@ def test_message_after_lease_expiry_is_dropped(tmp_path: Path) -> None:
     run_scenario(tmp_path, scenario)
 
 
-def test_slow_callback_drops_only_its_own_oldest_messages(tmp_path: Path) -> None:
+def test_slow_callback_drops_only_its_own_oldest_messages(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    # On a shared connection, a message that has reached one resource is also in the other's queue.
+    monkeypatch.setattr("pydrm.handlers.redis.pubsub.CONNECTIONS_MAX", 1)
+
     async def scenario(server: Server, publisher: Any, inbox: Inbox) -> None:
         told: list[bytes] = []
         go = asyncio.Event()
