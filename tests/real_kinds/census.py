@@ -25,6 +25,7 @@ _CHARACTERS_PER_REFERENCE = 8
 
 def census(*roots):
     """Return the sizes of all that *roots* and pydrm's modules refer to. The tests' own objects are left out."""
+    gc.collect()  # weak tables keep the entries of garbage until then
     sizes = Counter()
     for owner, one, references in reachable(*roots):
         sizes[owner] += len(one) // _CHARACTERS_PER_REFERENCE if isinstance(one, _TEXTS) else references
