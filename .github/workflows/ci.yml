@@ -64,7 +64,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v5
         with:
-          python-version-file: .python-version
+          python-version: "3.15"
       - run: pip install tox && tox -e platforms -- tests/platforms/test_compose.py
 
   macos:
@@ -79,5 +79,5 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v5
         with:
-          python-version-file: .python-version
+          python-version: "3.15"
       - run: pip install tox && tox

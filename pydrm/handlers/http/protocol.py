@@ -2,7 +2,7 @@
 `HttpProtocol`: the asyncio protocol of a connection of `HttpClient`. It corrects what aiohttp buffers and discards.
 
     Rule 1.  A response that nobody has requested ends the connection. aiohttp would queue any number of them.
-    Rule 2.  So do endless headers, trailers and informational responses. aiohttp only limits each response.
+    Rule 2.  So do endless headers, trailers and informational responses. aiohttp doesn't limit their total.
     Rule 3.  A body's reader gets all that was received before the connection ended. aiohttp pauses its parser
              together with the transport, and would discard the unparsed bytes.
 """
