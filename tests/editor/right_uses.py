@@ -63,6 +63,14 @@ async def generator(connect: Connect) -> AsyncIterator[None]:
     yield
 
 
+@drm.on_message
+async def on_trade(message: Message) -> None: ...
+
+
+drm.validate(Websocket("btc", url="wss://example.com/btc", on_message=on_trade, on_connect=plain))
+drm.validate(Websocket("btc", url="wss://example.com/btc", on_message=blocking_callback, on_connect=generator))
+
+
 @drm.on_connect("manager")
 @asynccontextmanager
 async def manager(connect: Connect) -> AsyncIterator[None]:

@@ -7,8 +7,10 @@ from pydrm import (
     Connect,
     DeliveryAttempt,
     Hold,
+    HttpPoll,
     Message,
     ResourceManager,
+    Response,
     Temporary,
     Websocket,
 )
@@ -52,6 +54,16 @@ async def message(message: Message) -> None: ...
 async def login(connect: Connect) -> None:
     socket = await connect.open()
     socket.send("auth")  # type: ignore[unused-coroutine]
+
+
+@drm.on_message
+async def on_page(response: Response) -> None: ...
+
+
+Websocket("btc", url="wss://example.com", on_message=login)  # type: ignore[arg-type]
+Websocket("btc", url="wss://example.com", on_message=on_page)  # type: ignore[arg-type]
+Websocket("btc", url="wss://example.com", on_connect=on_page)  # type: ignore[arg-type]
+HttpPoll("btc", url="https://example.com", interval=5, on_change=on_page, on_request=login)  # type: ignore[arg-type]
 
 
 @drm.source("misspelt")  # type: ignore[type-var]

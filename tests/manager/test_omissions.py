@@ -34,7 +34,7 @@ def test_function_instead_of_its_name_is_rejected_with_the_remedy(field):
 
 def test_function_in_another_field_is_not_taken_for_a_callback():
     with pytest.raises(InvalidResource, match="must be a JSON value, not function"):
-        Websocket("btc", url=on_trade)
+        Websocket("btc", url=on_trade).to_dict()
 
 
 @pytest.mark.parametrize("field", ["on_message", "on_change"])

@@ -20,7 +20,7 @@ from pydrm.errors import InvalidResource, Temporary
 from pydrm.handlers.fields.reader import FieldReader, template
 from pydrm.handlers.fields.route import DIRECT, TLS_FIELDS, Route, tls_files
 from pydrm.handlers.fields.secrets import references
-from pydrm.handlers.fields.table import FieldTable, strict
+from pydrm.handlers.fields.table import Field, FieldTable, strict
 from pydrm.handlers.fields.template import TemplateError
 from pydrm.handlers.redis.url import redis_url
 from pydrm.system.log import event, get_logger
@@ -30,7 +30,7 @@ logger = get_logger(__name__)
 MAY_HOLD_SECRETS = ("url", "username", "password")
 
 # Rows for the field tables of both Redis kinds.
-ADDRESS_FIELDS = {
+ADDRESS_FIELDS: dict[str, Field] = {
     "url": strict(redis_url),
     "username": strict(template("")),
     "password": strict(template("")),
