@@ -36,7 +36,7 @@ from pydrm.engine import EngineStatus, Membership, Participant, RaftStatus
 from pydrm.errors import Unavailable
 from pydrm.handlers.http.client import HttpClient
 from pydrm.handlers.http.response import HttpResponse, RequestFailed
-from pydrm.handlers.websocket.transports import by_websockets
+from pydrm.handlers.websocket.kind import WebsocketKind
 from pydrm.manager.lifecycle import node
 from tests.limited.provider import now
 from tests.virtual_time import VirtualHost, VirtualTime
@@ -57,7 +57,7 @@ def install(case: Case, provider: Provider, clock: VirtualTime) -> None:
     for owner, name, replacement in (
         (node, "Engine", lambda config, participant, **_: _Engine(log, config.node, participant)),
         (HttpClient, "send", network.send),
-        (by_websockets, "connect", network.connect),
+        (WebsocketKind, "_dial", network.connect),
         # A version that bypasses these must not reach whatever listens at the provider's port.
         (socket.socket, "connect", lambda *_: os.abort()),
         # System calls.
@@ -103,7 +103,7 @@ class _Network:
             raise RequestFailed(status, sent=status == "reset", network_error=_ERRORS[status]())
         return HttpResponse(status, CIMultiDict({"Content-Length": "2", **_headers(retry_after)}), b"{}", url)
 
-    async def connect(self, hold: object, endpoint: Any, tls: object) -> _Connection:
+    async def connect(self, hold: object, endpoint: Any) -> _Connection:
         name, sender, _ = identify(endpoint.url, endpoint.headers)
         status, retry_after = await self._provider.request(name, sender)
         if status in _ERRORS:

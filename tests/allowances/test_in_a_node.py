@@ -21,7 +21,7 @@ from pydrm.agent.pacing.scheduler import HandleScheduler
 from pydrm.core.state.responses import Done, Reason, Rejected
 from pydrm.handlers.redis import hub
 from pydrm.handlers.webhook import attempts
-from pydrm.handlers.websocket.transports.connection import AHEAD_BYTES_MAX, ReceiveBuffer
+from pydrm.handlers.websocket.transport.receive_buffer import AHEAD_BYTES_MAX, ReceiveBuffer
 from pydrm.system import log
 from pydrm.system.dns import Resolver
 from pydrm.system.file_limit import file_limit

@@ -17,7 +17,7 @@ from pydrm.agent.handles.failure import FailedAttempt
 from pydrm.core.state.records.failures import Scope
 from pydrm.handlers.http.rejection import failed_response, rejection
 from pydrm.handlers.net.connect import ProxyRefused
-from pydrm.handlers.websocket.transports.redirects import RedirectFailed, response_of
+from pydrm.handlers.websocket.transport.redirects import RedirectFailed, response_of
 from pydrm.system.clock import Clock
 
 _RATE_LIMITED = re.compile(

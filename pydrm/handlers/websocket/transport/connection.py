@@ -1,5 +1,5 @@
 """
-Opens connections with `websockets`.
+`Connection`: one websocket on an asyncio transport, which `connect` opens.
 
 The Sans-I/O layer of `websockets` validates the handshake and handles frames, compression, pongs and close codes. This
 module connects it to an asyncio transport, following the guide "Integrate the Sans-I/O layer". Frames that are simply a
@@ -32,17 +32,18 @@ from pydrm.handlers.net.abort import expect_close
 from pydrm.handlers.net.connect import Target, connect_to, proxy_for
 from pydrm.handlers.net.dial import guarded_look_up
 from pydrm.handlers.websocket.endpoint import Endpoint
-from pydrm.handlers.websocket.transports.connection import (
-    ReceiveBuffer,
-    TextPongs,
-    WebsocketConnection,
+from pydrm.handlers.websocket.transport.flow_control import SMALL_SLICE_BYTES, FlowControl
+from pydrm.handlers.websocket.transport.handshake import (
+    INVALID_RESPONSE,
+    ResponseParser,
+    request_of,
     split_subprotocols,
-    write_limit,
 )
-from pydrm.handlers.websocket.transports.flow_control import SMALL_SLICE_BYTES, FlowControl
-from pydrm.handlers.websocket.transports.handshake import INVALID_RESPONSE, ResponseParser, request_of
-from pydrm.handlers.websocket.transports.pings import PING, Pings, pings_for
-from pydrm.handlers.websocket.transports.splitter import FrameSplitter
+from pydrm.handlers.websocket.transport.interface import WebsocketConnection
+from pydrm.handlers.websocket.transport.pings import PING, Pings, pings_for
+from pydrm.handlers.websocket.transport.receive_buffer import ReceiveBuffer
+from pydrm.handlers.websocket.transport.splitter import FrameSplitter
+from pydrm.handlers.websocket.transport.text_pongs import TextPongs
 from pydrm.system.log import get_logger
 from pydrm.system.undocumented import provides, require_attributes
 
@@ -84,7 +85,7 @@ async def connect(hold: Hold, endpoint: Endpoint, tls: ssl.SSLContext | None) ->
         await look_up(uri.host, uri.port)
     connection = await connect_to(
         hold,
-        lambda: _WebsocketsConnection(protocol, endpoint),
+        lambda: Connection(protocol, endpoint),
         Target(uri.host, uri.port, tls),
         proxy,
         look_up=look_up,
@@ -105,8 +106,8 @@ def _check_decoder() -> None:
     provides(extension, "decoder", "pydrm doesn't limit the data after the end of a compressed stream")
 
 
-class _WebsocketsConnection(FlowControl, asyncio.Protocol):
-    """A `WebsocketConnection`."""
+class Connection(FlowControl, asyncio.Protocol):
+    """Implements `WebsocketConnection`, which documents the methods for the session."""
 
     def __init__(self, protocol: ClientProtocol, endpoint: Endpoint) -> None:
         super().__init__()
@@ -215,7 +216,9 @@ class _WebsocketsConnection(FlowControl, asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        self.transport.set_write_buffer_limits(write_limit(self._endpoint))
+        # `send` waits until all data is flushed. A plain transport of asyncio pauses above the mark. One with TLS
+        # pauses at the mark, so with 0 also when it is empty (`_control_app_writing` in asyncio.sslproto).
+        self.transport.set_write_buffer_limits(1 if self._endpoint.uri.secure else 0)
         # Without a cycle, the messages are freed as soon as the connection is.
         self._queue = ReceiveBuffer(weakref.proxy(self), self._endpoint.options.queue)
 

@@ -21,10 +21,12 @@ from websockets.utils import accept_key
 
 from pydrm.agent.handles.failure import ERROR_BODY_BYTES_MAX
 from pydrm.handlers.http.response import HEAD_END, header_fields
+from pydrm.handlers.websocket.endpoint import Endpoint
 
 HEAD_BYTES_MAX = 256 * 1024
 INVALID_RESPONSE = "did not receive a valid HTTP response"
 
+_SUBPROTOCOL_HEADER = "sec-websocket-protocol"
 _OF_UPGRADES = ("connection", "upgrade", "sec-websocket-")
 _HTTP = b"HTTP/1."
 # An upgrade needs HTTP/1.1 (RFC 6455, section 4.2.2).
@@ -33,6 +35,22 @@ _CHUNK = re.compile(rb"(?:\r?\n)?([0-9a-fA-F]{1,15})[^\n]*\n")
 
 # Thousands of connections go to a few hosts.
 _host = lru_cache(maxsize=256)(build_host)
+
+
+def split_subprotocols(endpoint: Endpoint) -> tuple[list[str], dict[str, str]]:
+    """
+    Return the unique subprotocols to offer, and the remaining headers of the definition.
+
+    Subprotocols may also be given in a header. The server may choose those too, so they are offered after the ones in
+    the `subprotocols` field (RFC 6455, section 11.3.4, treats repeated headers as one list).
+    """
+    offered, headers = dict.fromkeys(endpoint.options.subprotocols), {}
+    for name, value in endpoint.headers.items():
+        if name.lower() == _SUBPROTOCOL_HEADER:
+            offered |= dict.fromkeys(filter(None, map(str.strip, value.split(","))))
+        else:
+            headers[name] = value
+    return [*offered], headers
 
 
 def request_of(protocol: ClientProtocol, given: Mapping[str, str]) -> bytes:

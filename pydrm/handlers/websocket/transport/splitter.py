@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Container
 
-from pydrm.handlers.websocket.transports.connection import Payload
+from pydrm.handlers.websocket.transport.receive_buffer import Payload
 
 # The first byte of a plain frame, and the second byte if the size follows in 2 or 8 more (RFC 6455, section 5.2).
 _TEXT, _BINARY = 0x81, 0x82

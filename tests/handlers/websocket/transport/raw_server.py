@@ -15,8 +15,8 @@ from websockets.frames import Frame, Opcode
 
 from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.websocket.endpoint import Endpoint
-from pydrm.handlers.websocket.transports.by_websockets import connect
-from pydrm.handlers.websocket.transports.connection import WebsocketConnection
+from pydrm.handlers.websocket.transport.connection import connect
+from pydrm.handlers.websocket.transport.interface import WebsocketConnection
 from tests.handlers.net.closing_server import Wire, upgrade_response
 from tests.handlers.self_signed import SelfSigned
 from tests.waiting import PATIENCE_S

@@ -6,7 +6,7 @@ count towards the timeout. But the callback may itself wait for the server to re
 write makes no progress for that long. `Pings` uses a timer, because a task per connection would cost more.
 
 Text pings are for servers that do not use ping frames. Keepalive messages are handled here: the callback does not
-receive them, and they do not reset `idle_timeout`. The transport answers most pings on arrival; see `TextPongs`.
+receive them, and they do not reset `idle_timeout`. The connection answers most pings on arrival; see `TextPongs`.
 `TextPings` answers the rest in order: fragmented pings, and those that arrive while the server is not reading.
 """
 
@@ -21,7 +21,8 @@ from websockets.frames import CloseCode
 
 from pydrm.agent.lease.unsent import unsent_bytes
 from pydrm.handlers.websocket.options import WebsocketOptions
-from pydrm.handlers.websocket.transports.connection import TextPongs, WebsocketConnection
+from pydrm.handlers.websocket.transport.interface import WebsocketConnection
+from pydrm.handlers.websocket.transport.text_pongs import TextPongs
 
 # The payload of each ping. A pong with another payload is unsolicited, and does not prove that the server is reading.
 PING = b"pydrm"

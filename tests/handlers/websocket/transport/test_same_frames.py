@@ -14,7 +14,7 @@ from websockets.protocol import Protocol, Side, State
 from tests.handlers.net.closing_server import Wire
 from tests.handlers.net.deaf_server import RunScenario
 from tests.handlers.self_signed import SelfSigned
-from tests.handlers.websocket.transports.raw_server import (
+from tests.handlers.websocket.transport.raw_server import (
     BINARY,
     CLOSE,
     COMPRESSED,

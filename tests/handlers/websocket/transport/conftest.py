@@ -1,4 +1,4 @@
-"""The transports are tested on each kind of event loop."""
+"""The transport is tested on each kind of event loop."""
 
 from tests.handlers.net.conftest import run_scenario
 

@@ -16,12 +16,12 @@ import pytest
 from websockets.exceptions import ConnectionClosed, InvalidStatus
 from websockets.protocol import Protocol, Side
 
-from pydrm.handlers.websocket.transports import handshake
-from pydrm.handlers.websocket.transports.flow_control import PONGS_MAX, SMALL_SLICE_BYTES, FlowControl
+from pydrm.handlers.websocket.transport import handshake
+from pydrm.handlers.websocket.transport.flow_control import PONGS_MAX, SMALL_SLICE_BYTES, FlowControl
 from tests.handlers.net.closing_server import Wire
 from tests.handlers.net.deaf_server import RunScenario
 from tests.handlers.self_signed import SelfSigned
-from tests.handlers.websocket.transports.raw_server import (
+from tests.handlers.websocket.transport.raw_server import (
     BINARY,
     CLOSE,
     COMPRESSED,

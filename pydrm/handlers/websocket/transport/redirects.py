@@ -22,8 +22,9 @@ from pydrm.handlers.http.response import HttpResponse, RequestFailed
 from pydrm.handlers.net.connect import ProxyRefused
 from pydrm.handlers.net.tls import TlsContexts
 from pydrm.handlers.websocket.endpoint import Endpoint, url_parts
-from pydrm.handlers.websocket.transports.by_websockets import connect
-from pydrm.handlers.websocket.transports.connection import WebsocketConnection, split_subprotocols
+from pydrm.handlers.websocket.transport.connection import connect
+from pydrm.handlers.websocket.transport.handshake import split_subprotocols
+from pydrm.handlers.websocket.transport.interface import WebsocketConnection
 
 # For redirects from ws to wss.
 _tls = TlsContexts()

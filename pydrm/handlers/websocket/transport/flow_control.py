@@ -13,7 +13,7 @@ from abc import abstractmethod
 from typing import cast
 
 from pydrm.handlers.net.abort import abort
-from pydrm.handlers.websocket.transports.connection import LEAVE_TIMEOUT_S
+from pydrm.handlers.websocket.transport.interface import LEAVE_TIMEOUT_S
 
 # Small slices slow large messages down, so they are only used with compression, or while a server sends a flood.
 _SLICE_BYTES = 64 * 1024

@@ -13,9 +13,9 @@ from websockets.protocol import Protocol, Side, State
 
 from pydrm import Resource
 from pydrm.handlers.websocket.endpoint import Endpoint
-from pydrm.handlers.websocket.transports.by_websockets import _WebsocketsConnection
-from pydrm.handlers.websocket.transports.splitter import FrameSplitter
-from tests.handlers.websocket.transports.raw_server import BINARY, CLOSE, COMPRESSED, FIN, PING, PONG, TEXT, frame
+from pydrm.handlers.websocket.transport.connection import Connection
+from pydrm.handlers.websocket.transport.splitter import FrameSplitter
+from tests.handlers.websocket.transport.raw_server import BINARY, CLOSE, COMPRESSED, FIN, PING, PONG, TEXT, frame
 
 MAX_SIZE = 70_000
 
@@ -34,10 +34,10 @@ FAULTS = [
 ]
 
 
-def opened() -> _WebsocketsConnection:
+def opened() -> Connection:
     fields = {"url": "ws://feed.example", "max_size": MAX_SIZE, "text_pongs": {"?": ""}}
     endpoint = Endpoint.of(Resource("r", kind="websocket", **fields), node="a", token=1)
-    connection = _WebsocketsConnection(ClientProtocol(endpoint.uri, state=State.OPEN, max_size=MAX_SIZE), endpoint)
+    connection = Connection(ClientProtocol(endpoint.uri, state=State.OPEN, max_size=MAX_SIZE), endpoint)
     connection.connection_made(Mock(is_closing=lambda: False))
     connection._response_parser = None
     return connection

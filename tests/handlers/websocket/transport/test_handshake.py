@@ -15,7 +15,7 @@ from websockets.utils import accept_key
 from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.websocket.kind import WebsocketKind
-from pydrm.handlers.websocket.transports.handshake import HEAD_BYTES_MAX, ResponseParser, request_of
+from pydrm.handlers.websocket.transport.handshake import HEAD_BYTES_MAX, ResponseParser, request_of
 from pydrm.testing.held.handle import Held
 
 HINTS = b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>; rel=preload\r\n\r\n" * 2
