@@ -31,6 +31,7 @@ from typing import Any
 from psycopg.types.json import Jsonb
 
 from benchmarks.batches import postgres
+from benchmarks.requirements import require
 from pydrm import Message, Resource
 from pydrm.testing.recorded import RecordedConnect, RecordedHold, recorded_message
 
@@ -120,6 +121,7 @@ def main() -> int:
         "--rounds", type=int, default=101, help="calls with a batch; single messages get ten times that"
     )
     rounds = parser.parse_args().rounds
+    require("psycopg_pool")
     # Each page creates a manager, which is never started.
     os.environ.update(PYDRM_CLUSTER="benchmark", PYDRM_NODE="a")
     with postgres(commit_ms=0) as dsn:

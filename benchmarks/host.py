@@ -33,6 +33,8 @@ from pathlib import Path
 from statistics import median
 from typing import Any, NamedTuple
 
+from benchmarks.requirements import require
+
 TIMEOUT_S = 120.0
 SAMPLES = 100
 WARM_UP_REQUESTS = 100
@@ -84,6 +86,7 @@ def main() -> int:
     parser.add_argument("--untuned", action="store_true", help="set tune_interpreter = false")
     parser.add_argument("--threshold", type=int, default=20_000, metavar="N", help="0 omits those rows")
     options = parser.parse_args()
+    require("fastapi", "uvicorn")
     # Unwind the stack, so that the child processes are stopped.
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda number, frame: sys.exit(128 + number))
@@ -199,7 +202,7 @@ def web_app(settings: dict[str, Any] | None, threshold: int) -> Iterator[Get]:
     """Run the app in a new process, with a node if it has *settings*, and yield a function that requests a path."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        command = [sys.executable, __file__, "app", json.dumps([listener.fileno(), settings, threshold])]
+        command = [sys.executable, "-m", "benchmarks.host", "app", json.dumps([listener.fileno(), settings, threshold])]
         process = subprocess.Popen(command, pass_fds=[listener.fileno()])
         connection = http.client.HTTPConnection(*listener.getsockname(), timeout=TIMEOUT_S)
 

@@ -19,6 +19,7 @@ from typing import Any
 
 from playwright.async_api import Browser, Page, async_playwright
 
+from benchmarks.requirements import require
 from pydrm import Hold, Resource, ResourceManager
 from pydrm.admin import AdminServer
 
@@ -85,4 +86,5 @@ if __name__ == "__main__":
     parser.add_argument("--resources", type=int, default=10_000)
     parser.add_argument("--browser", default="/usr/bin/chromium")
     arguments = parser.parse_args()
+    require(programs=[arguments.browser])
     asyncio.run(main(arguments.resources, arguments.browser))

@@ -128,7 +128,7 @@ def test_missing_redis_is_reported_before_the_first_row(monkeypatch, tmp_path, c
     with pytest.raises(SystemExit, match="2"):
         command.main(["0.7.0"])
 
-    assert "redis-server is not on the PATH" in capsys.readouterr().err
+    assert "needs the program redis-server" in capsys.readouterr().err
 
 
 @pytest.mark.slow
