@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from pydrm.sources.http.request import next_link
+from pydrm.handlers.http.links import next_link
 
 PAGE = "https://api.example.com/items?page=1"
 
