@@ -49,6 +49,7 @@ def check(state: State) -> list[str]:
         *_watermarks_are_of_incarnations(state),
         *_check_kept(state),
         *_check_failing(state),
+        *_check_waiting_messages(state),
     ]
 
 
@@ -339,6 +340,14 @@ def _check_failing(state: State) -> Iterator[str]:
             yield f"{name} is failing and paused"
     if state.failing and not protocol_active(state.settings, Since.FAILURE_RECORDS):
         yield "failures are recorded before protocol 5"
+
+
+def _check_waiting_messages(state: State) -> Iterator[str]:
+    if protocol_active(state.settings, Since.WAITING_MESSAGES):
+        return
+    for assignment in state.assignments.values():
+        if any(holder.has_waiting_messages for holder in assignment.holders()):
+            yield f"{assignment.resource} has waiting messages before protocol 10"
 
 
 def _check_kept(state: State) -> Iterator[str]:

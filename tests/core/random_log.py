@@ -401,8 +401,11 @@ class RandomLog:
         condition = self.random.choice([Condition.OPEN, Condition.OPEN, Condition.RETRYING, Condition.STUCK])
         next_try_ms = self.random.choice([0, 0, 1_000])
         proven = self.random.random() < 0.2
+        waits = self._newest and self.random.random() < 0.2
         reports = (
-            HandleReport(claim.resource, claim.slot, claim.token, condition, "", next_try_ms, proven, self._streak())
+            HandleReport(
+                claim.resource, claim.slot, claim.token, condition, "", next_try_ms, proven, self._streak(), waits
+            )
             for claim in some
         )
         return Report(node.name, node.incarnation, tuple(reports))

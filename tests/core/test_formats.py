@@ -19,6 +19,7 @@ from pydrm.core.commands.request import Command, RequestId
 from pydrm.core.commands.resources import AddResources, ForceRelease, PauseResources, RemoveResources, ResumeResources
 from pydrm.core.sections import Section
 from pydrm.core.snapshot import take
+from pydrm.core.state.records.assignments import Assignment, Holder
 from pydrm.core.state.records.definitions import Definition
 from pydrm.core.state.responses import Rejected
 from tests.core.build import Cluster, add, define, opening_at_b, remove
@@ -89,12 +90,23 @@ def test_the_digest_of_a_fixed_log_is_that_of_the_released_versions():
     assert f"{machine().digest:032x}" == "d5b95b554f05f981c6ab4fec52bf7086"
 
 
+def as_released(section: Section, chunk: tuple[msgspec.Struct, ...]) -> object:
+    """Return what a release reads of *chunk*. It skips the last field of a `Holder`, which protocol 10 has added."""
+    if section is not Section.ASSIGNMENTS:
+        return chunk
+    holder = msgspec.defstruct("Holder", Holder.__struct_fields__[:-1], array_like=True)
+    types = {"holder": holder | None, "target": holder | None, "excluded": list[holder]}
+    fields = [(name, types.get(name, object)) for name in Assignment.__struct_fields__]
+    assignment = msgspec.defstruct("Assignment", fields, array_like=True)
+    return msgspec.msgpack.decode(msgspec.msgpack.encode(chunk), type=list[assignment])
+
+
 def test_a_snapshot_of_a_fixed_log_has_the_bytes_of_the_released_versions():
     """The older version has to read it."""
     picture = take(machine().state)
+    chunks = [(section.value, as_released(section, c)) for section in Section for c in picture.chunks(section)]
 
-    written = [msgspec.msgpack.encode(picture.head)]
-    written += [msgspec.msgpack.encode((section.value, c)) for section in Section for c in picture.chunks(section)]
+    written = [msgspec.msgpack.encode(part) for part in (picture.head, *chunks)]
 
     assert blake2b(b"".join(written), digest_size=16).hexdigest() == "a6114d76f3efc62903d68f3c1acffd03"
 

@@ -16,10 +16,13 @@ Selects the resources to move, to balance the load or because their node is no l
              doesn't change the latter, but a join does.
     Rule 7.  Among resources of equal weight, a move takes the kind whose spread it improves most. Otherwise a new node
              would get only the kind that was added last. An uneven kind never causes a move.
+    Rule 8.  A resource stays while its holder reports waiting messages, because a move would lose them. It still counts
+             as load, so others move in its place.
 
 `placement.balance` decides when this runs.
 
-Rule 5 and the exemption of sources apply since protocol 4, rule 6 since protocol 6, and rule 7 since protocol 9.
+Rule 5 and the exemption of sources apply since protocol 4, rule 6 since protocol 6, rule 7 since protocol 9, and
+rule 8 since protocol 10.
 """
 
 from __future__ import annotations

@@ -332,6 +332,7 @@ def _same_indexed_fields(old: Assignment, new: Assignment) -> bool:
         and before.token == after.token
         and (before.node, before.incarnation) == (after.node, after.incarnation)
         and before.permit == after.permit
+        and before.has_waiting_messages is after.has_waiting_messages
         and old.phase is new.phase
         and old.target is new.target
         and old.excluded is new.excluded
@@ -343,9 +344,15 @@ def _same_indexed_fields(old: Assignment, new: Assignment) -> bool:
 
 
 def is_movable(assignment: Assignment) -> bool:
-    """Return whether the assignment can move to any node: it is held, and was not forced, moved or given up."""
-    held = assignment.phase is _HELD and assignment.holder is not None
-    return held and not assignment.excluded and not assignment.failed and not assignment.previous
+    """
+    Return whether rebalancing may move the assignment to any node.
+
+    It must be held, have no waiting messages, and not have been forced, moved or given up.
+    """
+    holder = assignment.holder
+    if assignment.phase is not _HELD or holder is None or holder.has_waiting_messages:
+        return False
+    return not assignment.excluded and not assignment.failed and not assignment.previous
 
 
 def first_to_give_up(assignment: Assignment) -> Incarnation:

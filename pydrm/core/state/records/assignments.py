@@ -49,6 +49,8 @@ class Holder(msgspec.Struct, frozen=True, gc=False, array_like=True):
             only. 0 means soon.
         permit: The group that granted it a connection permit, or "".
         permitted: The number of permits granted so far, for compare-and-set.
+        has_waiting_messages: Whether a move would lose messages in the node's memory, as last reported. Since
+            protocol 10.
     """
 
     node: str
@@ -60,6 +62,7 @@ class Holder(msgspec.Struct, frozen=True, gc=False, array_like=True):
     next_try_ms: int = 0
     permit: str = ""
     permitted: int = 0
+    has_waiting_messages: bool = False
 
     def parts(self) -> tuple[object, ...]:
         parts: tuple[object, ...]
@@ -68,7 +71,9 @@ class Holder(msgspec.Struct, frozen=True, gc=False, array_like=True):
         parts = (self.node, self.incarnation, self.token, self.revision, condition, self.detail)
         if self.next_try_ms:
             parts = (*parts, self.next_try_ms)
-        return (*parts, self.permit, self.permitted) if self.permit or self.permitted else parts
+        if self.permit or self.permitted:
+            parts = (*parts, self.permit, self.permitted)
+        return (*parts, "messages") if self.has_waiting_messages else parts
 
 
 class Assignment(msgspec.Struct, frozen=True, gc=False, array_like=True):
