@@ -71,7 +71,7 @@ async def bare(url: str, meter: Meter) -> None:
 
 
 async def managed(url: str, meter: Meter) -> None:
-    drm = ResourceManager(cluster="benchmark", node="a")
+    drm = ResourceManager(cluster="benchmark", node="a", data_dir=":memory:")
     drm.on_message("events")(meter.on_event)
     async with drm:
         await drm.add(HttpStream("r", url=url, decode="json", on_message="events"))
