@@ -28,7 +28,7 @@ def pydrm_hold() -> Callable[..., RecordedHold]:
         hold = pydrm_hold("account", kind="mine", url="...", token=7, checkpoint={"page": 3})
 
     For a handler that calls `deliverer`, pass `callbacks=drm`, or functions by name, as in `callbacks={"save": save}`.
-    Additional arguments become fields of the resource.
+    Additional arguments become fields of the resource, and so do those in `values`, as in the typed classes.
     """
     from pydrm import Resource, ResourceManager
     from pydrm.testing.recorded import RecordedHold
@@ -40,7 +40,9 @@ def pydrm_hold() -> Callable[..., RecordedHold]:
         given = fields.get("callbacks")
         has_functions = isinstance(given, Mapping) and any(map(callable, given.values()))
         callbacks = fields.pop("callbacks") if has_functions or isinstance(given, ResourceManager) else None
-        resource = Resource(id, kind=kind, **fields)
+        # A plain `Resource` keeps `values` as a field, so a custom handler may read that too.
+        values = fields.get("values")
+        resource = Resource(id, kind=kind, **{**values, **fields} if isinstance(values, Mapping) else fields)
         return RecordedHold(resource, token=token, node=node, checkpoint=checkpoint, callbacks=callbacks)
 
     return make
