@@ -1,5 +1,5 @@
 """
-`Pagination`: decides how a poll with `next_request` requests each page, and which page comes next. Sans I/O.
+`Pagination`: decides how a poll with several pages requests each of them, and which page comes next. Sans I/O.
 
     Rule 1.  Pages are requested conditionally, by the rules of `PageCache`. A URL that is polled repeatedly is only
              subject to its rule 4, which finds the second page of a list that had exactly one full page.
@@ -34,7 +34,7 @@ PAGE_FAILURES_MAX = 3
 class Step(enum.Enum):
     """How a poll continues after a page."""
 
-    FOLLOW = enum.auto()  # `next_request` decides
+    FOLLOW = enum.auto()  # `next_page` or `next_request` decides
     END = enum.auto()  # the response has nothing new, so it cannot name another page
     SKIP_LIST = enum.auto()  # the first page is unchanged, and stands for the whole list (rule 3)
 
@@ -130,7 +130,7 @@ class Pagination:
         if target is not None:
             return Reported(after.at(target), changed)
         # After the last page, the next poll begins with the definition's url. An unchanged cursor is kept.
-        if step is Step.FOLLOW or before.is_known_page:
+        if step is Step.FOLLOW or before.is_known_page or not self._plan.may_have_cursor:
             return Reported(after.first_page_after_last(), changed)
         return Reported(after.at(after.target), changed)
 

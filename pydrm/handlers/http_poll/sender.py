@@ -28,6 +28,8 @@ from pydrm.handlers.http_poll.admission import Admission
 from pydrm.handlers.http_poll.delays import ServerDelays
 from pydrm.handlers.http_poll.failures import Failures, UnusableAttempt
 from pydrm.handlers.http_poll.plan import TIMEOUT_S, PollPlan
+from pydrm.handlers.http_poll.position import url_of
+from pydrm.handlers.http_poll.progress import Progress
 from pydrm.handlers.http_poll.release import ReleaseGuard
 from pydrm.system.clock import Clock
 
@@ -55,6 +57,7 @@ class Sender:
     _clock: Clock
     _counts: Counts
     _client: HttpClient | HookedClient
+    _progress: Progress
     _admission: Admission
     _release: ReleaseGuard
     _delays: ServerDelays
@@ -66,9 +69,10 @@ class Sender:
         if isinstance(self._client, HookedClient):
             self._client.after_hook = function
 
-    async def send(self, url: str, validators: Validators) -> HttpResponse | ErrorResponse:
-        """Request *url*, conditionally if there are *validators*. Raises HandlerError if the poll fails, or Fenced."""
-        plan = self._plan
+    async def send(self, target: str, validators: Validators) -> HttpResponse | ErrorResponse:
+        """Request *target*, conditionally if there are *validators*. Raises HandlerError if that fails, or Fenced."""
+        plan, request = self._plan, self._progress.request
+        url = url_of(target, request.url)
         conditions = {} if validators.at and not plan.follow_redirects else validators.conditions()
         # A long poll that has no response yet may be healthy.
         self._hold.stays = plan.timeout_s > TIMEOUT_S
@@ -81,8 +85,8 @@ class Sender:
                 self._hold,
                 plan.method,
                 url,
-                {**plan.headers, **conditions} if conditions else plan.headers,
-                plan.body,
+                {**request.headers, **conditions} if conditions else request.headers,
+                request.body,
                 timeout_s=plan.timeout_s,
                 bytes_max=plan.bytes_max,
                 redirects=plan.follow_redirects,
@@ -136,7 +140,7 @@ class Sender:
         if is_redirect(fetched):
             target = self._hold.redact(target_of(url, fetched))
             detail += f", a redirect, which is not followed; change url to {target}, or set follow_redirects"
-        detail += redirect_note(self._plan.url, fetched.url)
+        detail += redirect_note(self._progress.request.url, fetched.url)
         attempt = failed_response(detail, fetched, self._clock, max_s=self._plan.wait_max_s)
         if fetched.status >= 500:
             self._admission.url_failed(attempt, f"HTTP status {fetched.status}", begun_at)
