@@ -25,7 +25,7 @@ __all__ = ["IS_READ_ONLY", "may_request", "visible"]
 IS_READ_ONLY: ContextVar[bool] = ContextVar("is_read_only", default=False)
 
 # A new route is closed to read-only tokens until it is listed here. /v1/resources/compare changes nothing, but it would
-# confirm a guessed secret.
+# confirm a guessed secret, and /v1/webhooks/undelivered has payloads.
 _PATHS = {
     "/v1/activity",
     "/v1/applied/configured",
@@ -41,6 +41,7 @@ _PATHS = {
     "/v1/settings",
     "/v1/status",
     "/v1/watch",
+    "/v1/webhooks/backlogs",
     "/v1/webhooks/failed",
     "/v1/webhooks/waiting",
 }

@@ -91,7 +91,7 @@ class EventStore:
         return self.by_subscription.get(resource, event)
 
     def of(self, resource: str) -> list[Delivery]:
-        """Return the deliveries of one subscription, oldest event first unless some were replayed."""
+        """Return the deliveries of one subscription, in the order of their events."""
         return self.by_subscription.of(resource)
 
     def deliveries(self) -> list[Delivery]:

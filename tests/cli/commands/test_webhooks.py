@@ -6,6 +6,7 @@ import json
 
 import pytest
 
+from pydrm import Retried
 from pydrm.cli.exits import Exit
 from pydrm.cli.main import main
 from tests.admin.fake_manager import FakeManager
@@ -24,12 +25,47 @@ def test_failed_deliveries_are_printed_as_a_table_or_as_json(capsys: pytest.Capt
     assert [row["event_id"] for row in rows] == ["evt_8"]
 
 
+def test_undelivered_events_are_listed_in_pages(capsys):
+    with served(FakeManager()) as url:
+        assert main(["webhooks", "undelivered", "hook", "--limit", "1", "--admin", url]) == Exit.OK
+        first = capsys.readouterr()
+        assert main(["webhooks", "undelivered", "hook", "--after", "11", "--json", "--admin", url]) == Exit.OK
+        second = capsys.readouterr()
+        assert main(["webhooks", "undelivered", "nosuch", "--admin", url]) == Exit.CONFLICT
+
+    [row] = json.loads(second.out)
+    assert first.out.splitlines()[1].split()[:6] == ["11", "evt_11", "orders", "pending", "2", "503"]
+    assert (first.err, second.err) == ("there are more; continue with --after 11\n", "")
+    assert (row["number"], row["payload"], row["published_at"]) == (12, "/w==", "2027-01-08T12:00:00Z")
+
+
+def test_backlogs_are_listed_by_webhook(capsys):
+    with served(FakeManager()) as url:
+        assert main(["webhooks", "backlogs", "--admin", url]) == Exit.OK
+
+    head, row = map(str.split, capsys.readouterr().out.splitlines())
+    assert (head[:3], row[:3]) == (["RESOURCE", "PENDING", "DEAD_LETTERS"], ["hook", "2", "1"])
+
+
+def test_retry_says_what_still_delays_the_events(capsys):
+    manager = FakeManager()
+    with served(manager) as url:
+        for manager.webhooks.retried in (Retried(0), Retried(2), Retried(1, "it is rate limited")):
+            assert main(["webhooks", "retry", "hook", "--admin", url]) == Exit.OK
+
+    assert capsys.readouterr().out.splitlines() == [
+        "no events are waiting",
+        "2 events will be retried",
+        "1 event will be retried, but it is rate limited",
+    ]
+
+
 def test_replaying_without_failed_deliveries_is_a_conflict(capsys: pytest.CaptureFixture[str]) -> None:
     manager = FakeManager()
     with served(manager) as url:
         assert main(["webhooks", "replay", "nosuch", "--admin", url]) == Exit.CONFLICT
 
-    assert "no matching failed delivery" in capsys.readouterr().err
+    assert "no matching dead letter" in capsys.readouterr().err
 
 
 def test_failed_deliveries_are_replayed_by_webhook_by_event_or_all(capsys: pytest.CaptureFixture[str]) -> None:

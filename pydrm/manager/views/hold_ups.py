@@ -1,0 +1,47 @@
+"""Says what keeps `webhooks.retry` from sending. Its texts quote nothing, so they can be shown to a customer."""
+
+from __future__ import annotations
+
+from pydrm.core.decide.configured import kept_definition
+from pydrm.core.state.records.assignments import Condition
+from pydrm.core.state.records.definitions import SuspensionCause
+from pydrm.core.state.state import State
+from pydrm.errors import ClusterRefused
+from pydrm.manager.views.unassigned import Unassigned
+from pydrm.sources.unlisted import is_unlisted
+
+
+def check_retry(state: State, id: str) -> None:
+    """Raise ClusterRefused unless *id* is a webhook whose owner may have its events sent."""
+    definition = kept_definition(state, id)
+    if definition is None or not definition.topics or is_unlisted(state, id):
+        raise ClusterRefused(f"there is no webhook {id!r}", reason="not-found")
+    if is_paused(state, id) and not state.records[id].is_self_paused:
+        message = f"the webhook {id!r} was paused by the app or an operator, who must resume it"
+        raise ClusterRefused(message, reason="not-held")
+
+
+def is_paused(state: State, id: str) -> bool:
+    record = state.records.get(id)
+    # A webhook that was removed and added again leaves its pause behind.
+    if record is None or record.following is not None or record.suspension is None:
+        return False
+    return record.suspension.cause is SuspensionCause.PAUSED
+
+
+def remaining_delay(state: State, id: str) -> str:
+    """Return what still delays the webhook *id* once it has been asked to try now, or ""."""
+    assignment, failing = state.assignments.get((id, 0)), state.failing.get(id)
+    if assignment is None:
+        return ""
+    if assignment.holder is None and Unassigned(state).why(id):
+        return "no node can hold the webhook at present"
+
+    budget = state.budgets.get(assignment.group)
+    if budget is not None and budget.cooldowns:
+        return "its group is rate limited, and it waits until that ends"
+
+    is_waiting = assignment.holder is not None and assignment.holder.condition is Condition.RETRYING
+    if is_waiting and failing is not None and failing.fault.is_delayed:
+        return "a delay was requested after its last attempt, as with Retry-After, and it waits until that ends"
+    return ""
