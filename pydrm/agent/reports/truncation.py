@@ -15,10 +15,23 @@ from pydrm.text.escaping import one_line, shortened
 # How many distinct errors are listed. The newest are kept.
 _LISTED_MAX = 4
 
+# How much of a truncated text its end may take. The rest is enough to recognize the cause.
+_REMEDY_CHARACTERS_MAX = 120
+
 
 def shown(text: str) -> str:
-    """Return *text* as a single sanitized line of at most `REASON_CHARACTERS_MAX` characters."""
-    return one_line(encodable(text[:REASON_CHARACTERS_MAX]))[:REASON_CHARACTERS_MAX]
+    """
+    Return *text* as a single sanitized line of at most `REASON_CHARACTERS_MAX` characters.
+
+    Errors have the form "cause; remedy". So a long one is cut in the middle, before its last clauses.
+    """
+    start = one_line(encodable(text[: REASON_CHARACTERS_MAX + 1]))
+    if len(start) <= REASON_CHARACTERS_MAX and len(text) <= REASON_CHARACTERS_MAX:
+        return start
+    end = one_line(encodable(text[-_REMEDY_CHARACTERS_MAX:]))[-_REMEDY_CHARACTERS_MAX:]
+    _, separator, remedy = end.partition("; ")
+    kept = f"…{separator}{remedy}" if separator else ""
+    return start[: REASON_CHARACTERS_MAX - len(kept)] + kept
 
 
 def encodable(text: str) -> str:

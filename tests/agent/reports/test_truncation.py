@@ -32,6 +32,17 @@ def test_reported_text_is_short_and_encodable(text: str, as_shown: str) -> None:
     assert shown(text).encode().decode() == as_shown
 
 
+@pytest.mark.parametrize("remedy", ["set address_guard", "set data_dir; to accept that, set it to :memory:"])
+@pytest.mark.parametrize("cause", ["x" * 190, "x; " + "y" * 5000, "\x1b" * 60])
+def test_truncated_text_keeps_its_remedy(cause, remedy):
+    text = shown(f"skipped: {cause}; {remedy}")
+
+    assert len(text) == REASON_CHARACTERS_MAX
+    assert text.startswith("skipped: ")
+    assert text.endswith(f"…; {remedy}")
+    assert shown(text) == text
+
+
 def test_error_with_a_broken_str_is_still_reported() -> None:
     assert message_of(Mute()) == "(str() failed: ValueError)"
     assert message_of(OSError("no file \udcff")) == "no file ?"
