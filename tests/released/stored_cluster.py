@@ -47,6 +47,7 @@ RELEASES = {
     "132d175": 9,
     "fe0f33a": 9,
     "9e84d92": 9,
+    "8979714": 9,
 }
 
 # Those that can run beside this version, in a rolling upgrade or a rollback. The others' stored data opens too.
@@ -124,9 +125,14 @@ def node(
     directory: Path,
     *,
     begin: Callable[[Hold], Awaitable[None]],
+    on_message: Callable[[Any], None] = lambda message: None,
     **settings: Any,
 ) -> ResourceManager:
-    """Args: begin: What the handler of feeds does before a feed is open."""
+    """
+    Args:
+        begin: What the handler of feeds does before a feed is open.
+        on_message: Called with each message of the websocket.
+    """
     manager = ResourceManager(
         cluster="orders",
         node=name,
@@ -148,7 +154,8 @@ def node(
         await asyncio.Event().wait()
 
     @manager.on_message("app")
-    async def app(message: object) -> None: ...
+    async def app(message: object) -> None:
+        on_message(message)
 
     @manager.source("customers")
     class Customers:

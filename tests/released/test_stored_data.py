@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import socket
 import sys
 import tarfile
 from collections.abc import AsyncIterator, Callable, Coroutine
@@ -17,10 +18,14 @@ from typing import Any
 
 import attrs
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
+from redis.asyncio import Redis
 
 from pydrm import Hold, Resource, ResourceManager
 from pydrm.cli.main import main
 from pydrm.engine.runtime.host import SystemHost
+from tests.handlers.self_signed import SelfSigned
 from tests.released.constants import definition_of, stored_definitions
 from tests.released.receiver import Receiver
 from tests.released.stored_cluster import (
@@ -37,9 +42,12 @@ from tests.released.stored_cluster import (
     shown,
     stage,
 )
+from tests.servers import redis_server
 from tests.waiting import SteadyLoop, until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="elsewhere loopback has one address")
+
+BUILT_IN = ("stream", "poll", "channel", "entries")
 
 
 @pytest.fixture(params=RELEASES)
@@ -117,6 +125,47 @@ def test_pending_events_are_delivered_and_dead_letters_can_be_replayed(stored):
     run_scenario(scenario)
 
 
+@pytest.mark.slow
+def test_each_built_in_kind_opens_and_works(stored, tmp_path, monkeypatch):
+    """Their host is in a variable, and their default ports are redirected to the servers of this test."""
+    requests, messages, ports = [], [], {}
+
+    async def respond(request):
+        ws = web.WebSocketResponse()
+        if not ws.can_prepare(request):
+            requests.append(request.path)
+            return web.Response()
+        await ws.prepare(request)
+        await ws.send_str("trade")
+        await ws.receive()
+        return ws
+
+    async def scenario():
+        server = RawTestServer(respond)
+        await server.start_server(ssl=certificate.context())
+        ports[443] = server.port
+        async with server, running(stored, on_message=messages.append) as ([drm, *_], _):
+            await until(lambda: all(drm.resource(id)["state"] == "open" for id in BUILT_IN))
+            await until(lambda: requests and messages)
+            assert (requests[0], messages[0].data) == ("/", "trade")
+
+            async with Redis(host="127.0.0.1", port=redis.port) as client:
+                assert await client.publish("orders", "1") == 1
+                await client.xadd("orders", {"order": "1"}, id="9999999999999-0")
+            await until(lambda: "9999999999999-0" in str(drm.get_checkpoint("entries")))
+
+    def connect(sock, address, connect=socket.socket.connect):
+        connect(sock, (address[0], ports.get(address[1], address[1])) if sock.family == socket.AF_INET else address)
+
+    certificate = SelfSigned(tmp_path / "tls")
+    monkeypatch.setenv("SSL_CERT_FILE", str(certificate.certificate))
+    monkeypatch.setenv("NOT_SET_ANYWHERE", "127.0.0.1")
+    monkeypatch.setattr(socket.socket, "connect", connect)
+    with redis_server(tmp_path) as redis:
+        ports[6379] = redis.port
+        run_scenario(scenario)
+
+
 @pytest.mark.sampled(every=11)
 @pytest.mark.parametrize("name", NODES)
 def test_the_journal_and_the_snapshots_pass_the_checks_of_the_command_line(stored, name, capsys):
@@ -136,7 +185,7 @@ def run_scenario(scenario: Callable[[], Coroutine[Any, Any, None]]) -> None:
 
 
 @asynccontextmanager
-async def running(directory: Path) -> AsyncIterator[tuple[list[ResourceManager], list[Opened]]]:
+async def running(directory: Path, **arguments: Any) -> AsyncIterator[tuple[list[ResourceManager], list[Opened]]]:
     """The three nodes; and the feeds that they open, in that order."""
     opened: list[Opened] = []
 
@@ -158,7 +207,7 @@ async def running(directory: Path) -> AsyncIterator[tuple[list[ResourceManager],
     async with stage():
         # On a machine with far too much to do a lease may end. That must not end the process of all tests.
         settings = {"on_unfenced": "token", "stall_timeout": 60, "readable_variables": ["NOT_SET_ANYWHERE"]}
-        nodes = [node(name, directory, begin=begin, host=host(), **settings) for name in NODES]
+        nodes = [node(name, directory, begin=begin, host=host(), **settings, **arguments) for name in NODES]
         try:
             await asyncio.gather(*(drm.start() for drm in nodes))
             yield nodes, opened
