@@ -16,7 +16,7 @@ from tests.waiting import PATIENCE_S, until
 
 @pytest.fixture(autouse=True)
 def web_workers(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pydrm.manager.web.workers.is_web_worker", lambda: True)
+    monkeypatch.setattr("pydrm.manager.web.process.is_web_worker", lambda: True)
     monkeypatch.setattr("pydrm.manager.web.remote_node._QUERY_TIMEOUT_S", PATIENCE_S)
 
 

@@ -41,7 +41,7 @@ class Worker:
 
 @pytest.fixture
 def _in_web_workers(monkeypatch):
-    monkeypatch.setattr("pydrm.manager.web.workers.is_web_worker", lambda: True)
+    monkeypatch.setattr("pydrm.manager.web.process.is_web_worker", lambda: True)
 
 
 @pytest.mark.parametrize("has_data_dir", [False, True])

@@ -20,7 +20,7 @@ def queries(drm: ResourceManager) -> list[Callable[[], object]]:
 def test_queries_raise_until_the_worker_that_takes_over_has_joined(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("pydrm.manager.web.workers.is_web_worker", lambda: True)
+    monkeypatch.setattr("pydrm.manager.web.process.is_web_worker", lambda: True)
     monkeypatch.setattr("pydrm.manager.dispatch._TAKEOVER_S", 0.01)
     resource = Resource("r", kind="websocket", url="ws://127.0.0.1:1")
     errors = []
