@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-import ssl
 import sys
 import time
 from pathlib import Path
@@ -24,6 +23,7 @@ from websockets.extensions.permessage_deflate import PerMessageDeflate
 from websockets.frames import Close, CloseCode, Frame, Opcode
 from websockets.utils import accept_key
 
+from benchmarks.certificate import server_context
 from benchmarks.websocket.workload import Workload
 
 _KEY = re.compile(rb"sec-websocket-key: *(\S+)", re.IGNORECASE)
@@ -34,10 +34,7 @@ _GOODBYE = Frame(Opcode.CLOSE, Close(CloseCode.NORMAL_CLOSURE, "").serialize()).
 async def serve(workload: Workload, directory: Path) -> None:
     loop = asyncio.get_running_loop()
     clients = _Clients(workload.compresses)
-    tls = None
-    if workload.tls:
-        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        tls.load_cert_chain(directory / "certificate.pem", directory / "key.pem")
+    tls = server_context(directory) if workload.tls else None
     server = await loop.create_server(lambda: _Connection(clients), "127.0.0.1", 0, ssl=tls, backlog=_BACKLOG)
     print(server.sockets[0].getsockname()[1], flush=True)
     burst = _burst(workload)

@@ -11,7 +11,7 @@ import pytest
 pytestmark = [pytest.mark.slow, pytest.mark.linux]
 
 ROOT = Path(__file__).parents[2]
-SCRIPTS = {path.stem for path in ROOT.glob("benchmarks/*.py")} - {"requirements"}
+SCRIPTS = {path.stem for path in ROOT.glob("benchmarks/*.py")} - {"certificate", "requirements"}
 PACKAGES = {path.parent.name for path in ROOT.glob("benchmarks/*/__main__.py")}
 
 
