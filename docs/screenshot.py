@@ -62,17 +62,15 @@ async def cluster() -> AsyncIterator[tuple[list[ResourceManager], str]]:
         url = f"ws://127.0.0.1:{next(iter(provider.sockets)).getsockname()[1]}/{{id}}"
         peers = {name: f"127.0.0.1:{ports.reserve()}" for name in "abc"}
         nodes = [
-            ResourceManager(
-                cluster="accounts", node=name, bind=bind, peers=peers, data_dir=directory / name, lease_ttl=20
-            )
-            for name, bind in peers.items()
+            ResourceManager(cluster="accounts", node=name, peers=peers, data_dir=directory / name, lease_ttl=20)
+            for name in peers
         ]
         for drm in nodes:
             drm.on_message(on_order)
             stack.push_async_callback(drm.stop)
         await asyncio.gather(*(drm.start() for drm in nodes))
         admin = await stack.enter_async_context(AdminServer(nodes[0], "127.0.0.1:0"))
-        await nodes[0].add(Websocket(id, url=url, on_message="on_order") for id in IDS)
+        await nodes[0].add(Websocket(id, url=url, on_message=on_order) for id in IDS)
         await nodes[0].pause(PAUSED, reason="the customer's trial has ended")
         yield nodes, admin.url
 

@@ -31,7 +31,7 @@ async def main(url: str | None, count: int) -> None:
     seen = 0
     enough = asyncio.Event()
 
-    @drm.on_message("orders")
+    @drm.on_message
     async def on_order(event: StreamEvent) -> None:
         nonlocal seen
         # When this returns, the event's ID becomes the checkpoint.
@@ -49,7 +49,7 @@ async def main(url: str | None, count: int) -> None:
         url = url or f"http://127.0.0.1:{server.addresses[0][1]}/"
         async with drm:
             # Set idle_timeout to two or three times the interval of the server's keepalives.
-            await drm.add(HttpStream("orders", url=url, on_message="orders", idle_timeout=60))
+            await drm.add(HttpStream("orders", url=url, on_message=on_order, idle_timeout=60))
             await enough.wait()
     finally:
         await server.cleanup()

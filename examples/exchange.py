@@ -41,8 +41,8 @@ def signature(at: float) -> str:
 # --- the app ---------------------------------------------------------------------------------------------------------
 
 
-def set_up(drm: ResourceManager, exchange: str) -> None:
-    """Register the functions for the account at *exchange*, host:port."""
+def set_up(drm: ResourceManager, exchange: str) -> Websocket:
+    """Register the functions for the account at *exchange*, host:port, and return its resource."""
 
     async def call_api(method: str, path: str) -> str:
         timeout = aiohttp.ClientTimeout(KEY_S)
@@ -61,7 +61,7 @@ def set_up(drm: ResourceManager, exchange: str) -> None:
             await asyncio.sleep(KEY_S / 10)
             await call_api("PUT", f"/keys/{key}")
 
-    @drm.on_connect("account")
+    @drm.on_connect
     async def account(connect: Connect) -> AsyncIterator[None]:
         # Each connection starts with a snapshot, so it has its own orders.
         connect.state["orders"] = {}
@@ -74,7 +74,7 @@ def set_up(drm: ResourceManager, exchange: str) -> None:
             yield
             renewal.cancel()
 
-    @drm.on_message("account")
+    @drm.on_message
     async def on_account(message: Message) -> None:
         orders = message.state["orders"]
         match message.data:
@@ -85,23 +85,21 @@ def set_up(drm: ResourceManager, exchange: str) -> None:
             case {"event": "key expired"}:
                 raise Reconnect("the listen key has expired", origin="third_party")
 
+    return Websocket(
+        "account",
+        url=f"ws://{exchange}/",
+        on_connect=account,
+        on_message=on_account,
+        decode="json",
+        text_pongs={"Ping": "Pong"},
+    )
+
 
 async def run_node(name: str, peers: dict[str, str], exchange: str, directory: str) -> None:
-    drm = ResourceManager(
-        cluster="traders", node=name, bind=peers[name], peers=peers, data_dir=f"{directory}/{name}", lease_ttl=2
-    )
-    set_up(drm, exchange)
+    drm = ResourceManager(cluster="traders", node=name, peers=peers, data_dir=f"{directory}/{name}", lease_ttl=2)
+    account = set_up(drm, exchange)
     async with drm:
-        await drm.add(
-            Websocket(
-                "account",
-                url=f"ws://{exchange}/",
-                on_connect="account",
-                on_message="account",
-                decode="json",
-                text_pongs={"Ping": "Pong"},
-            )
-        )
+        await drm.add(account)
         await drm.run()
 
 

@@ -59,7 +59,7 @@ def prices() -> sqlite3.Connection:
 
 
 # If the database is locked or the event cannot be published, the price is retried instead of dropped.
-@drm.on_message("price")
+@drm.on_message
 async def on_price(message: Message) -> None:
     if "price" not in message.data or "time" not in message.data:
         raise Permanent("no price or time")  # skips this message
@@ -107,7 +107,7 @@ async def handle_error(request: Request, error: DrmError) -> JSONResponse:
 
 @app.post("/symbols/{symbol}")
 async def follow(symbol: str) -> dict[str, str | None]:
-    [assignment] = await drm.add(Websocket(symbol, url=EXCHANGE, on_message="price", decode="json"))
+    [assignment] = await drm.add(Websocket(symbol, url=EXCHANGE, on_message=on_price, decode="json"))
     return {"holder": assignment.holder}
 
 

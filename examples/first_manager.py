@@ -72,12 +72,12 @@ async def main(port: int, web_port: int) -> None:
     address = f"127.0.0.1:{port}"
     drm = ResourceManager(cluster="six", node="first", bind=address, peers={"first": address})
 
-    @drm.on_message("updates")
+    @drm.on_message
     async def on_update(message: Message) -> None: ...  # your code goes here
 
     async with drm:
         resources = f"http://127.0.0.1:{web_port}/resources"
-        await drm.add(HttpSource("list", url=resources, defaults={"kind": "websocket", "on_message": "updates"}))
+        await drm.add(HttpSource("list", url=resources, defaults={"kind": "websocket", "on_message": "on_update"}))
         printing = asyncio.create_task(print_held(drm, "first"))
         await drm.run()  # until Ctrl-C
         printing.cancel()

@@ -83,9 +83,7 @@ async def main(nights: int, every_s: float) -> None:
         await done.put((night, node))
 
     def node(name: str, peers: dict[str, str], directory: str) -> ResourceManager:
-        drm = ResourceManager(
-            cluster="nightly", node=name, bind=peers[name], peers=peers, data_dir=Path(directory) / name
-        )
+        drm = ResourceManager(cluster="nightly", node=name, peers=peers, data_dir=Path(directory) / name)
 
         @drm.handler("nightly")
         async def nightly(hold: Hold) -> None:

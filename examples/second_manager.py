@@ -21,7 +21,7 @@ from pydrm import Message, ResourceManager
 async def main(port: int) -> None:
     drm = ResourceManager(cluster="six", node="second", role="worker", peers={"first": f"127.0.0.1:{port}"})
 
-    @drm.on_message("updates")
+    @drm.on_message
     async def on_update(message: Message) -> None: ...  # your code goes here
 
     async with drm:

@@ -6,6 +6,6 @@ from pydrm import Message, ResourceManager
 
 
 def set_up(drm: ResourceManager) -> None:
-    @drm.on_message("trades")
-    async def on_trade(message: Message) -> None:
+    @drm.on_message  # the configuration refers to it by its name
+    async def trades(message: Message) -> None:
         print(message.resource.id, message.token, message.data, flush=True)

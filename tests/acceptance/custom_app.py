@@ -12,10 +12,10 @@ import os
 import time
 from typing import Any
 
-from examples.mqtt import hold_mqtt
+from examples.mqtt import hold_mqtt, line_of
 from examples.nightly import hold_nightly
 from examples.postgres_listen import hold_listen
-from pydrm import Hold, ResourceManager
+from pydrm import Hold, Message, ResourceManager
 from tests.acceptance.freezing import allow_freezing
 
 
@@ -40,10 +40,13 @@ def set_up(drm: ResourceManager) -> None:
             }
             os.write(diary, f"{json.dumps(line)}\n".encode())
 
+    @drm.on_message
+    async def on_reading(message: Message) -> None:
+        await Lines(message.hold).put(line_of(message))
+
     @drm.handler("mqtt")
     async def mqtt(hold: Hold) -> None:
-        lines: Any = Lines(hold)
-        await hold_mqtt(hold, lines)
+        await hold_mqtt(hold, on_reading)
 
     @drm.handler("listen")
     async def listen(hold: Hold) -> None:

@@ -16,8 +16,8 @@ from tests.handlers.http_server import Answer, site
 
 @contextlib.asynccontextmanager
 async def recipe(name: str, answer: Answer, **names: object) -> AsyncIterator[dict[str, Any]]:
-    """Run the block that registers *name* on a node, with a server at `url`. Yield the block's globals."""
-    named = rf'\("{name}"'
+    """Run the block that defines *name* on a node, with a server at `url`. Yield the block's globals."""
+    named = rf"def {name}\("
     [code] = [one.code for one in blocks("python") if one.page == "docs/recipes.md" and re.search(named, one.code)]
     async with site() as server:
         server.answer = answer

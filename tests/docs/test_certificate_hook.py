@@ -53,7 +53,7 @@ def test_stored_certificate_and_its_renewal_are_each_loaded_once(tmp_path, monke
         exec(CODE.replace("on_connect", hook), {"drm": drm, "load_pems": load_pems})
         async with await asyncio.start_server(record, "127.0.0.1", 0, ssl=context) as server, drm:
             url = f"{scheme}://127.0.0.1:{server.sockets[0].getsockname()[1]}/"
-            await drm.add(Resource("r", kind=kind, url=url, **{hook: "certificates"}, **paths, **fields))
+            await drm.add(Resource("r", kind=kind, url=url, **{hook: "write_certificates"}, **paths, **fields))
             await drm.publish("t", {})
             await until(lambda: "renewed" in clients)
 
@@ -96,7 +96,7 @@ async def test_each_resource_shows_its_customers_certificate_and_leaves_its_file
     nodes = await three_nodes.start_three(cluster, lambda drm: exec(code, {"drm": drm, "load_pems": load_pems}))
     for id in ids:
         files = {field: str(path) for field, path in paths[id].items()}
-        await nodes["a"].add(HttpPoll(id, url=url, interval=5, on_request="certificates", budget=id[:3], **files))
+        await nodes["a"].add(HttpPoll(id, url=url, interval=5, on_request="write_certificates", budget=id[:3], **files))
     await three_nodes.all_open(nodes["a"])
     await check_requests()
 

@@ -41,19 +41,19 @@ class App:
         self.nodes["a"] = await cluster.start_node(self.register, "a", bind=address, peers={"a": address})
         for name in "bc":
             self.nodes[name] = await cluster.start_node(self.register, name, role="worker", peers={"a": address})
-        await self.nodes["a"].add(Resource("customers", kind="source.customers", poll=5, allow_secrets=True))
         await until(lambda: self.connected == self.rows.keys() - self.rejected)
         return self.nodes["a"]
 
     def register(self, drm):
         [code] = [one.code for one in blocks("python") if one.page == "docs/recipes.md" and "clean_up" in one.code]
         code = code.replace("**link", "**link, address_guard=False")  # the provider is on this machine
+        code = code.replace('source("customers")', 'source("customers", poll=5)')
         if self.closes_others:
             code = code.replace("    async with", "    await close_others(id)\n    async with")
             code += "".join(one.code for one in blocks("python") if "def close_others" in one.code)
         names = (self.load_customers, self.delete_customer, self.cancel_subscription)
-        exec(code, imported_by("docs/recipes.md") | {one.__name__: one for one in names} | {"drm": drm})
-        drm.on_message("events")(AsyncMock())
+        page = imported_by("docs/recipes.md") | {one.__name__: one for one in names}
+        exec(code, page | {"drm": drm, "on_event": drm.on_message("on_event")(AsyncMock())})
 
     async def load_customers(self):
         return [(id, f"{self.url}/{id}", is_removed) for id, is_removed in self.rows.items()]

@@ -68,7 +68,25 @@ async def test_guarded_websocket(cluster):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("allow_secrets", [True, False])
-@pytest.mark.parametrize(("page", "word"), [("recipes", "load_customers()"), ("sources", "from customers")])
+@with_cluster
+async def test_source_of_the_clean_up_recipe(cluster, allow_secrets):
+    urls, requests = await serve_customers(cluster)
+    code = code_of("recipes", "load_customers()").replace("**link", f"**link, address_guard={LOOPBACK}")
+    code = code.replace('source("customers")', f'source("customers", allow_secrets={allow_secrets})')
+
+    def register(drm):
+        load = AsyncMock(return_value=[(*row, False) for row in urls.items()])
+        page = {"drm": drm, "load_customers": load, "on_event": drm.on_message("on_event")(AsyncMock())}
+        exec(code, imported_by("docs/recipes.md") | page)
+
+    await cluster.start_node(register)
+
+    assert await texts_in(requests) == {id: text for id, text in ENTERED.items() if allow_secrets or "env" not in text}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("allow_secrets", [True, False])
+@pytest.mark.parametrize(("page", "word"), [("sources", "from customers")])
 @with_cluster
 async def test_source(cluster, page, word, allow_secrets, tmp_path):
     urls, requests = await serve_customers(cluster)

@@ -232,7 +232,8 @@ def test_a_listener_whose_lease_ends_leaves_no_connection_open(tmp_path: Path) -
 def test_the_mqtt_handler_exits_if_it_is_cancelled_while_it_connects(tmp_path: Path) -> None:
     async def scenario(port: int) -> None:
         hold = Mock(resource=Resource("attic", kind="mqtt", host="127.0.0.1", port=port, topic="sensors/attic"))
-        handler = asyncio.create_task(hold_mqtt(hold, asyncio.Queue()))
+        hold.last_checkpoint = ["sensors/attic"]
+        handler = asyncio.create_task(hold_mqtt(hold, print))
         on_connect = aiomqtt.Client._on_connect
 
         def cancel_on_connect(*arguments: Any) -> None:
@@ -261,8 +262,9 @@ def test_the_mqtt_handler_reports_a_denied_subscription() -> None:
         async with await asyncio.start_server(broker, "127.0.0.1", 0) as server:
             port = server.sockets[0].getsockname()[1]
             hold = Mock(resource=Resource("attic", kind="mqtt", host="127.0.0.1", port=port, topic="#"))
+            hold.last_checkpoint = ["#"]
             hold.ready.side_effect = AssertionError
             with pytest.raises(Temporary, match="denied the subscription"):
-                await hold_mqtt(hold, asyncio.Queue())
+                await hold_mqtt(hold, print)
 
     asyncio.run(scenario())

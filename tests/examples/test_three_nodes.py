@@ -25,6 +25,44 @@ pytestmark = pytest.mark.slow
 IDS = [f"{customer}/{number}" for customer in ("ann", "bob") for number in range(3)]
 
 
+def test_mqtt_drops_the_former_topic_after_an_edit(tmp_path):
+    async def scenario(port):
+        drm, received = ResourceManager(cluster="mqtt", node="a", lease_ttl=60, stall_timeout=60), asyncio.Queue()
+        mqtt.register(drm, received)
+
+        async def edit(topic):
+            await drm.add(Resource("ann", kind="mqtt", host="127.0.0.1", port=port, topic=topic))
+            await drm.resume("ann")
+            async with asyncio.timeout(PATIENCE_S):
+                while drm.get_checkpoint("ann") != [topic]:
+                    await asyncio.sleep(0.05)
+
+        async def pause():
+            await drm.pause("ann")
+            await until(lambda: drm.resource("ann")["holder"] is None)
+
+        async with drm, aiomqtt.Client("127.0.0.1", port, timeout=PATIENCE_S) as publisher:
+            await edit("old/#")
+            await pause()
+            await publisher.publish("old/1", "queued", qos=1)
+            await edit("new/#")
+            await publisher.publish("new/1", "wanted", qos=1)
+            assert (await asyncio.wait_for(received.get(), PATIENCE_S)).startswith("new/1 wanted")
+
+            # Look at what the broker still collects for the session.
+            await pause()
+            await publisher.publish("old/2", "later", qos=1)
+            await publisher.publish("new/2", "later", qos=1)
+            async with aiomqtt.Client("127.0.0.1", port, identifier="ann", clean_session=False) as session:
+                async for message in session.messages:
+                    assert message.topic.matches("new/#")
+                    if message.payload == b"later":
+                        break
+
+    with mosquitto(tmp_path) as broker:
+        asyncio.run(scenario(broker.port))
+
+
 def test_each_mqtt_subscription_has_its_own_session_which_outlasts_a_move_and_a_removal(tmp_path):
     async def scenario(port):
         received = asyncio.Queue()
