@@ -1,5 +1,5 @@
 """
-The recipe "Follow a feed" finishes its backlog, or is shown as failing.
+The recipe "A cursor from `next_request`" finishes its backlog, or is shown as failing.
 
 It runs as printed, for each kind of API with each fault, on three voters with sockets, in virtual time.
 """
@@ -124,7 +124,8 @@ class Api:
 
 async def start_recipe(cluster, apis, ports, folder):
     """Return three nodes that have run the printed code, and the poll that it defines."""
-    [code] = [one.code for one in blocks("python") if one.page == "docs/http-poll.md" and "def cursor" in one.code]
+    printed = [one.code for one in blocks("python") if one.page == "docs/reference/http-poll.md"]
+    [code] = [one for one in printed if "def cursor" in one]
     by_port = {api.port: api for api in apis}
 
     async def save_event(item):

@@ -54,7 +54,8 @@ class App:
     def register(self, drm):
         page = imported_by("docs/http-poll.md") | {"drm": drm}
         exec(self._code, page := page | {"load_token": self._load_token, "save_update": self._save_update})
-        self.resource = page["resource"]
+        # The tests add it on the first node, which only accepts its own functions.
+        self.resource = self.resource or page["resource"]
 
     async def _load_token(self, id):
         return "12:key"

@@ -1,4 +1,4 @@
-"""The cursor callback of docs/http-poll.md, and the check of a `checkpoint_field` in docs/websocket.md."""
+"""The cursor callback of docs/reference/http-poll.md, and the check of a `checkpoint_field` in docs/websocket.md."""
 
 import asyncio
 
@@ -27,7 +27,7 @@ class Feed:
         await asyncio.sleep(20)
 
     def _register(self, drm):
-        printed("http-poll:cursor").register(drm)
+        printed("reference/http-poll:cursor").register(drm)
 
         @drm.on_message("save")
         async def save(response):

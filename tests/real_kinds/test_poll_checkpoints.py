@@ -427,6 +427,20 @@ async def test_hook_sets_the_checkpoint_of_each_poll_but_not_of_its_later_pages(
     assert poll.queries == [{"since": "a"}, {"since": "a", "page": "2"}, {"since": "b"}, {"since": "b", "page": "2"}]
 
 
+@pytest.mark.parametrize("position", [{"params": {"since": 1}}, "x" * 1025], ids=["mapping", "long"])
+@with_cluster
+async def test_unusable_position_of_a_hook_is_not_sent(cluster, position):
+    def register(drm):
+        @drm.on_assigned
+        async def load(hold):
+            hold.resume_from(position)
+
+    poll = await Script(lambda query: {}).run(cluster, register=register, max_pages=1)
+
+    assert "the position passed to resume_from is invalid" in poll.drm.resource("p")["detail"]
+    assert not poll.queries
+
+
 @pytest.mark.parametrize("returned", [{"later": True}, {"params": {"a": 1}, "keep": True}, {"params": {}}], ids=str)
 @with_cluster
 async def test_next_request_only_chooses_pages(cluster, returned):
