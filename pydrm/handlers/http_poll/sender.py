@@ -17,7 +17,7 @@ from multidict import CIMultiDict, CIMultiDictProxy
 from pydrm.agent.handles.failure import FailedAttempt
 from pydrm.agent.handles.hold import Hold
 from pydrm.errors import HandlerError
-from pydrm.handlers.delivery.callbacks import drop_if_fenced
+from pydrm.handlers.delivery.calling import drop_if_fenced
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.http.conditional import Validators
 from pydrm.handlers.http.redirects import is_redirect, redirect_note, target_of

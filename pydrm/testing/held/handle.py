@@ -14,12 +14,12 @@ from functools import partial
 from typing import Any
 
 from pydrm.agent.checkpoints.waiters import Waiter
+from pydrm.agent.handles.closing import CALLBACK_PART
 from pydrm.agent.handles.handle import Handle
 from pydrm.agent.handles.handle_status import HandleServices
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.kind import Kind
 from pydrm.agent.handles.leftovers import Leftovers
-from pydrm.agent.handles.running_call import CALLBACK_PART
 from pydrm.agent.handles.services import GroupBudget
 from pydrm.agent.lease.early_close import EarlyClose
 from pydrm.agent.lease.fence import Fence
@@ -29,7 +29,7 @@ from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.blocking.functions import CallbackThreads
 from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.delivery.counters import Counts
-from pydrm.handlers.delivery.from_handler import HandlerDelivery
+from pydrm.handlers.delivery.handler_feed import HandlerFeed
 from pydrm.kinds.described import as_stored
 from pydrm.manager.manager import ResourceManager
 from pydrm.system.backoff import Backoff
@@ -108,7 +108,7 @@ class Held:
             EarlyClose(self.lease, clock),
             leftovers or Leftovers(clock),
             self._record_change,
-            new_delivery=partial(HandlerDelivery, registry_of(callbacks), counts),
+            new_feed=partial(HandlerFeed, registry_of(callbacks), counts),
             on_loss=counts.discarded,
         )
         backoff = Backoff(random.Random(7), base_s=0.01, cap_s=0.05)

@@ -16,7 +16,7 @@ from pydrm.agent.lease.fence import Fence
 from pydrm.agent.lease.lease import Lease
 from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.delivery.counters import Counts
-from pydrm.handlers.delivery.from_handler import HandlerDelivery
+from pydrm.handlers.delivery.handler_feed import HandlerFeed
 from pydrm.system.backoff import Backoff
 from pydrm.testing.held.handle import registry_of
 from tests.agent.agent_cluster import LoopClock
@@ -68,7 +68,7 @@ class OneHandle:
             on_change=lambda handle: self.conditions.append(handle.condition),
             on_give_up=lambda handle: self.give_ups.append(self.elapsed_s),
             drain_timeout_s=DRAIN_TIMEOUT_S,
-            new_delivery=partial(HandlerDelivery, registry_of({"store": callback}), Counts()),
+            new_feed=partial(HandlerFeed, registry_of({"store": callback}), Counts()),
         )
         backoff = Backoff(SimpleNamespace(random=lambda: 1.0), base_s=backoff_s, cap_s=backoff_s)
         self.handle = Handle(("r", 0), token, services, backoff=backoff, give_up_after=10, files=files)

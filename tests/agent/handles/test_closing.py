@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from types import SimpleNamespace
 
 import pytest
 
+from pydrm.agent.handles.feed import Feed
 from pydrm.agent.handles.hooks import HoldHooks
 from pydrm.agent.handles.life_cycle import Phase
 from pydrm.core.state.records.assignments import Condition
@@ -117,14 +117,17 @@ async def test_extension_for_on_released_does_not_apply_to_the_handler():
 
 @in_virtual_time
 async def test_release_waits_for_a_queued_message_whose_callback_has_not_begun():
-    queue, log = SimpleNamespace(is_draining=True, drain=lambda timeout_s, overlaps: None), []
+    class Draining(Feed):
+        HAS_QUEUE = is_draining = True
+
+    log = []
 
     async def script(hold):
-        hold._calls.queue_opens(queue)
+        hold._calls.feed_opens(Draining())
         hold.ready()
         await asyncio.sleep(1.5)
         log.append("delivered")
-        hold._calls.queue_closes()
+        hold._calls.feed_closes()
         await forever()
 
     _, handle = await start(script)

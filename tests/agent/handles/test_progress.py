@@ -1,4 +1,4 @@
-"""The answers of `Progress`, and the rule that only `Attempts` and `RunningCall` change their own attributes."""
+"""The answers of `Progress`, and the rule that only `Attempts` and `RunningWork` change their own attributes."""
 
 from __future__ import annotations
 

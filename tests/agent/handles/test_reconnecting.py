@@ -1,13 +1,13 @@
 """Which waits and connections a `reconnect` or the end of an outage ends, and which it leaves alone."""
 
 import asyncio
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from pydrm.agent.handles.failure import FailedAttempt
+from pydrm.agent.handles.feed import Feed
 from pydrm.agent.handles.hooks import HoldHooks
-from pydrm.agent.handles.running_call import MessageQueue
 from pydrm.core.state.records.assignments import Condition
 from pydrm.errors import Elsewhere, Permanent, Reconnect, Temporary
 from tests.agent.handles.handlers import forever, logged_runs, no_route
@@ -15,9 +15,16 @@ from tests.agent.handles.one_handle import BACKOFF_S, CONNECTION, DRAIN_TIMEOUT_
 from tests.agent.scripted import in_virtual_time, raising, working
 
 
+class Queue(Feed):
+    HAS_QUEUE = True
+
+    def __init__(self):
+        self.catch_up, self.limit_retries = AsyncMock(), Mock()
+
+
 def open_queue(hold):
-    queue = Mock(MessageQueue, is_draining=False, unsaved=range(0))
-    hold._calls.queue_opens(queue)
+    queue = Queue()
+    hold._calls.feed_opens(queue)
     return queue
 
 

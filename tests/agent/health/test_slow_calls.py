@@ -12,9 +12,9 @@ from pydrm import Message
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.health.slow_calls import LOST, SLOW, SLOW_CALL_S
 from pydrm.core.state.records.assignments import Condition
-from pydrm.handlers.delivery.callbacks import call
+from pydrm.handlers.delivery.callbacks import Retried
+from pydrm.handlers.delivery.calling import MessageCall
 from pydrm.handlers.delivery.counters import Counts
-from pydrm.handlers.delivery.retries import Retried
 from tests.agent.agent_cluster import AgentCluster, run_scenario, until
 
 
@@ -77,7 +77,7 @@ def test_retry_that_hangs_is_shown_before_the_last_failure() -> None:
         async def script(hold: Hold) -> None:
             hold.ready()
             callback = Retried("store", store, hold._clock, random.Random(1))
-            await call(callback, Message("m", hold), Counts(), logging.getLogger("pydrm"))
+            await MessageCall(callback, Message("m", hold), Counts(), logging.getLogger("pydrm")).run()
             await asyncio.Event().wait()
 
         cluster = AgentCluster()

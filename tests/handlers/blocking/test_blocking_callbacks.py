@@ -12,7 +12,7 @@ import pytest
 
 from pydrm import BlockingHold, BlockingMessage, ConfigurationError, Fenced, Message, Resource, ResourceManager
 from pydrm.handlers.blocking import functions
-from pydrm.handlers.delivery.callbacks import call
+from pydrm.handlers.delivery.calling import MessageCall
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.http.connect_hook import Connect, ConnectHooks
 from pydrm.testing.recorded import RecordedHold
@@ -175,7 +175,7 @@ def test_calls_that_waited_for_a_thread_are_not_called_after_the_lease() -> None
         hooks.register("login", threads.as_async(lambda connect: stored.append("login"), "on_connect"))
         counts, holds = Counts(), [RecordedHold(Resource(id, kind="feed")) for id in "abc"]
         messages = [Message(hold.resource.id, hold) for hold in holds[:2]]
-        calls = [asyncio.create_task(call(callback, one, counts, logging.getLogger())) for one in messages]
+        calls = [asyncio.create_task(MessageCall(callback, one, counts, logging.getLogger()).run()) for one in messages]
         hook = hooks.enclosing(holds[2], "login")
         assert hook is not None
         calls.append(asyncio.create_task(hook.enter(Connect("", {}, [], holds[2]), timeout_s=60)))

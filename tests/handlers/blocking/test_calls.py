@@ -11,10 +11,10 @@ import pytest
 
 from pydrm import Message, Resource, Temporary
 from pydrm.agent.handles.run import AppFailed, run_app
-from pydrm.agent.handles.running_call import Releasing
+from pydrm.agent.handles.running_work import Releasing
 from pydrm.handlers.blocking import functions
 from pydrm.handlers.blocking.functions import CallbackThreads
-from pydrm.handlers.delivery.callbacks import CallbackFailed, call
+from pydrm.handlers.delivery.calling import CallbackFailed, MessageCall
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.http.connect_hook import Connect, ConnectHooks
 from pydrm.system.threads import Pool
@@ -181,7 +181,7 @@ def test_stray_cancellation_in_a_callback_only_drops_its_message(caplog):
 
     async def scenario():
         with pytest.raises(CallbackFailed):
-            await call(callback, Message("", WatchedHold("a")), Counts(), logging.getLogger())
+            await MessageCall(callback, Message("", WatchedHold("a")), Counts(), logging.getLogger()).run()
 
     asyncio.run(scenario())
     assert "a callback failed" in caplog.text

@@ -8,7 +8,7 @@ import pytest
 
 from pydrm import Message, Temporary
 from pydrm.agent.handles.bugs import LOG_INTERVAL_S
-from pydrm.handlers.delivery.callbacks import CallbackFailed, call
+from pydrm.handlers.delivery.calling import CallbackFailed, MessageCall
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.failure_log import QUIET_S
 from tests.agent.handles.handlers import in_virtual_time, start
@@ -29,7 +29,7 @@ async def test_bug_is_logged_when_it_begins_changes_and_ends(caplog):
         caplog.clear()
         for data in messages:
             with contextlib.suppress(CallbackFailed):
-                await call(store, Message(data, handle.hold), counts, logging.getLogger("feed"))
+                await MessageCall(store, Message(data, handle.hold), counts, logging.getLogger("feed")).run()
         await asyncio.sleep(seconds)
         return [record for record in caplog.records if record.name == "feed"]
 

@@ -5,7 +5,7 @@ import itertools
 
 import pytest
 
-from pydrm.agent.handles.running_call import RunningCall
+from pydrm.agent.handles.running_work import RunningWork
 from pydrm.handlers.delivery.turns import Turns
 from tests.handlers.delivery.busy_node import BusyNode
 from tests.real_kinds.cluster import with_cluster
@@ -122,7 +122,7 @@ async def test_nodes_on_one_loop_do_not_lengthen_each_others_turns(cluster, node
     async def deliver_backlog(delay_s):
         await asyncio.sleep(delay_s)
         turns = Turns(clock.now)
-        running = RunningCall(clock)
+        running = RunningWork(clock)
         for _ in range(400):
             if (now := clock.now()) >= turns.ends_at:
                 await turns.wait(running, "r", now, now)

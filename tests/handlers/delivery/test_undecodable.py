@@ -12,7 +12,7 @@ from aiohttp import web
 from redis.asyncio import Redis
 
 from pydrm import HttpStream, Message, Resource, ResourceManager
-from pydrm.handlers.delivery.deliverer import Deliverer
+from pydrm.handlers.delivery.consumer import Consumer
 from tests.handlers.delivery.busy_node import BusyNode
 from tests.handlers.delivery.feed import Feed
 from tests.handlers.http_server import site
@@ -78,8 +78,8 @@ class SlowToSkip(BusyNode):
 
     def __init__(self, cluster, kind, monkeypatch):
         super().__init__(cluster, kind)
-        report = Deliverer._report_undecodable
-        monkeypatch.setattr(Deliverer, "_report_undecodable", lambda *args: (self.block_for("r"), report(*args)))
+        report = Consumer._report_undecodable
+        monkeypatch.setattr(Consumer, "_report_undecodable", lambda *args: (self.block_for("r"), report(*args)))
 
     def _register(self, drm):
         super()._register(drm)

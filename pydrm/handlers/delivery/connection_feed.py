@@ -1,5 +1,5 @@
 """
-`Backlog`: decides what becomes of the messages that have arrived on a connection when it is closed.
+`ConnectionFeed`: a `Consumer` with a queue. It decides what becomes of the queued messages when the connection ends.
 
     the connection ends for         its messages are
     a reconnect or `max_age`        all delivered, as far as possible while it is still open
@@ -22,14 +22,20 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from abc import abstractmethod
 from collections.abc import Callable
 from functools import partial
 from math import inf
-from typing import Any, ClassVar, Protocol
 
 from pydrm.agent.checkpoints.waiters import Waiter
+from pydrm.agent.handles.feed import Feed
 from pydrm.agent.handles.hold import Hold, log_fields
+from pydrm.agent.handles.message import Message
+from pydrm.handlers.delivery.callbacks import Callback
+from pydrm.handlers.delivery.consumer import Consumer
 from pydrm.handlers.delivery.counters import Counts
+from pydrm.handlers.delivery.decoding import PositionFinder
+from pydrm.handlers.delivery.positions import has_saved_position
 from pydrm.system.log import event
 
 # How long a reconnect waits for the messages that arrived after it was requested. A busy queue may never be empty.
@@ -39,129 +45,84 @@ CATCH_UP_S = 1.0
 _BEHIND_CHECK_S = 0.01
 
 
-class Inbox(Protocol):
-    """A `Deliverer` with a queue."""
-
-    LOGGER: ClassVar[logging.Logger]
-    finished: int
-    is_delivering: bool
-
-    @property
-    def is_open(self) -> bool: ...
-
-    @property
-    def takes_batches(self) -> bool:
-        """Whether the callback takes a list. Its messages count as waiting until it returns."""
-
-    @property
-    def queued(self) -> int:
-        """The number of messages that wait behind the one that is being delivered."""
-
-    @property
-    def is_filling_up(self) -> bool:
-        """Whether reading has paused, or the queue may soon overflow."""
-
-    @property
-    def resumes(self) -> bool:
-        """Whether the next connection gets the undelivered messages again."""
-
-    @property
-    def drains(self) -> bool:
-        """Whether a release delivers them first, because they might not be sent again."""
-
-    def keeps(self, message: Any) -> bool:
-        """See `MessageQueue`."""
-
-    def read_ahead(self) -> None:
-        """See `MessageQueue`."""
-
-    def watch_reading(self) -> Callable[[], bool]:
-        """Return a function that tells whether some of what the server has sent so far may still be unread."""
-
-    def stop_reading(self) -> bool:
-        """Close the connection, unless replies or other resources need it. Return whether it is closed."""
-
-
-class Backlog:
-    """The `MessageQueue` of one connection. Call `close` when nothing more is delivered."""
+class ConnectionFeed[T, M: Message](Consumer[T, M], Feed):
+    """A subclass reads the connection, and delivers its messages between `open_queue` and `close_queue`."""
 
     __slots__ = (
         "_behind_check",
-        "_counts",
         "_deadline",
         "_gap_noticed_at",
         "_has_resumed",
-        "_hold",
-        "_inbox",
         "_last",
         "_limited_message",
-        "_loop",
         "_overlaps",
         "_running",
     )
 
-    def __init__(self, inbox: Inbox, hold: Hold, counts: Counts) -> None:
-        self._inbox = inbox
-        self._hold = hold
-        self._counts = counts
-        self._loop = asyncio.get_running_loop()
+    HAS_QUEUE = True
+
+    def __init__(
+        self, hold: Hold, callback: Callback | None, counts: Counts, position_path: PositionFinder | None = None
+    ) -> None:
+        super().__init__(hold, callback, counts, position_path)
         self._running = hold._calls
-        self._running.queue_opens(self)
-        # Messages are identified by the value of `Inbox.finished` during their delivery. A drain ends before `_last`.
+        # Messages are identified by the value of `finished` during their delivery. A drain ends before `_last`.
         self._last: float = 0
         self._limited_message: int | None = None
         self._deadline = -inf
         self._overlaps = False
         # Set while an overlapping drain has not caught up with the server, also after its deadline.
         self._behind_check: asyncio.TimerHandle | None = None
-        self._has_resumed = has_saved_position(hold)
+        self._has_resumed = False
         self._gap_noticed_at: float | None = None
 
     @property
-    def resumes(self) -> bool:
-        return self._inbox.resumes
+    @abstractmethod
+    def queued(self) -> int:
+        """The number of messages that wait behind the one that is being delivered."""
 
-    def keeps(self, message: Any) -> bool:
-        return self._inbox.keeps(message)
+    @abstractmethod
+    def watch_reading(self) -> Callable[[], bool]:
+        """Return a function that tells whether some of what the server has sent so far may still be unread."""
 
-    @property
-    def is_open(self) -> bool:
-        return self._inbox.is_open
+    def stop_reading(self) -> bool:
+        """Close the connection, unless replies or other resources need it. Return whether it is closed."""
+        return False
 
-    @property
-    def is_filling_up(self) -> bool:
-        return self._inbox.is_filling_up
+    def open_queue(self) -> None:
+        """Become the feed of the current run."""
+        self._running.feed_opens(self)
+        self._has_resumed = has_saved_position(self._hold)
 
     @property
     def unsaved(self) -> range:
-        first = self._inbox.finished
-        return range(first, first + self._size) if self._inbox.drains else range(0)
+        first = self.finished
+        return range(first, first + self._size) if self.replay.drains else range(0)
 
     @property
     def waiting(self) -> int:
-        if self._inbox.takes_batches:
+        if self.takes_batches:
             return self._size
-        return self._inbox.queued + self._running.is_retrying
+        return self.queued + self._running.is_retrying
 
-    def read_ahead(self) -> None:
-        self._inbox.read_ahead()
-
-    def drain(self, timeout_s: float, *, overlaps: bool) -> None:
-        if not self._inbox.drains:
+    def drain(self, deadline: float, *, overlaps: bool) -> None:
+        if not self.replay.drains:
             return
-        self._deadline = self._running.clock.now() + timeout_s
+        self._deadline = deadline
         self._overlaps = overlaps
         if overlaps:
             self._last = inf
-            self._read_until_caught_up(self._inbox.watch_reading())
+            self._read_until_caught_up(self.watch_reading())
         else:
             self._limit_drain()
 
     def _read_until_caught_up(self, is_behind: Callable[[], bool]) -> None:
-        if self._behind_check is not None and not self._inbox.is_open:
+        if self._behind_check is not None and not self.is_open:
             return  # the unread data is lost with the connection
         if is_behind():
-            self._behind_check = self._loop.call_later(_BEHIND_CHECK_S, self._read_until_caught_up, is_behind)
+            self._behind_check = asyncio.get_running_loop().call_later(
+                _BEHIND_CHECK_S, self._read_until_caught_up, is_behind
+            )
         else:
             self._behind_check = None
             self._limit_drain()
@@ -169,47 +130,48 @@ class Backlog:
 
     def _limit_drain(self) -> None:
         """End the drain after the messages that have arrived so far."""
-        is_closed = self._inbox.stop_reading()
-        self._last = inf if is_closed else self._inbox.finished + self._size
+        is_closed = self.stop_reading()
+        self._last = inf if is_closed else self.finished + self._size
 
     @property
     def is_draining(self) -> bool:
         has_more = self._last == inf or self._has_message_before(self._last)
-        return has_more and self._running.clock.now() < self._deadline and self._inbox.drains
+        return has_more and self._running.clock.now() < self._deadline and self.replay.drains
 
     async def catch_up(self) -> bool:
         running = self._running
-        last = self._inbox.finished + self._size
+        last = self.finished + self._size
         while self._has_message_before(last):
-            before = self._inbox.finished
+            before = self.finished
             is_done = await running.until(lambda: not self._has_message_before(last), running.patience_s)
-            if not is_done and self._inbox.finished == before:
+            if not is_done and self.finished == before:
                 return False
         await running.until(lambda: not self._size, CATCH_UP_S)
         return not running.is_retrying
 
     def report_gap(self) -> None:
         # A release closes the connection itself, and reports its own losses.
-        if self._inbox.is_open or self._running.is_closing or self._gap_noticed_at is not None:
+        if self.is_open or self._running.is_closing or self._gap_noticed_at is not None:
             return
         self._gap_noticed_at = self._running.clock.now()
-        self._inbox.LOGGER.warning(
+        self.LOGGER.warning(
             "the connection has closed while a message is being retried, and is only replaced after its queue; there "
             "is no checkpoint, so what the server sends until then is lost",
             extra=event("message.lost", log_fields(self._hold)),
         )
 
     def limit_retries(self, is_limited: bool = True) -> None:
-        self._limited_message = self._inbox.finished if is_limited and self._inbox.is_delivering else None
+        self._limited_message = self.finished if is_limited and self.is_delivering else None
 
     @property
     def ends_retries(self) -> bool:
-        return self._limited_message == self._inbox.finished and not self._inbox.is_open
+        return self._limited_message == self.finished and not self.is_open
 
-    def close(self) -> None:
-        self._running.queue_closes()
+    def close_queue(self) -> None:
+        """Count and log the messages that are lost, because nothing more is delivered."""
+        self._running.feed_closes()
         if self._gap_noticed_at is not None:
-            self._inbox.LOGGER.warning(
+            self.LOGGER.warning(
                 "the feed no longer waits for the queue of its closed connection, and has missed at least %.1f s",
                 self._running.clock.now() - self._gap_noticed_at,
                 extra=event("message.lost", log_fields(self._hold)),
@@ -217,14 +179,14 @@ class Backlog:
         lost = self._size
         if self._overlaps:
             # The next holder has received the later ones.
-            lost = int(min(lost, self._last - self._inbox.finished))
+            lost = int(min(lost, self._last - self.finished))
         has_unread = self._behind_check is not None
         if self._behind_check is not None:
             self._behind_check.cancel()
         if lost <= 0 and not has_unread:
             return
-        report = partial(record_loss, lost, self._hold, self._counts, self._inbox.LOGGER, has_unread=has_unread)
-        if not self.resumes:
+        report = partial(record_loss, lost, self._hold, self._counts, self.LOGGER, has_unread=has_unread)
+        if self.replay.loses:
             report()
         elif not (self._has_resumed or has_saved_position(self._hold)):
             self._watch_first_checkpoint(report)
@@ -237,32 +199,17 @@ class Backlog:
             if waiter.exception() is not None and not has_saved_position(self._hold):
                 report()
 
-        waiter: Waiter = self._loop.create_future()
+        waiter: Waiter = asyncio.get_running_loop().create_future()
         waiter.add_done_callback(check)
         self._hold._save(self._hold.last_checkpoint, 0.0, waiter)
 
     @property
     def _size(self) -> int:
-        return self._inbox.is_delivering + self._inbox.queued
+        return self.is_delivering + self.queued
 
     def _has_message_before(self, number: float) -> bool:
         # The size matters because messages also leave a queue by overflowing.
-        return self._inbox.finished < number and self._size > 0
-
-
-def has_position(hold: Hold) -> bool:
-    """Return whether the next connection can resume. Applications clear a checkpoint by saving an empty value."""
-    return hold.last_checkpoint not in (None, "", b"", [], {})
-
-
-def can_resume(hold: Hold) -> bool:
-    """Return whether there is a position, and the feed isn't known to keep it from the server."""
-    return has_position(hold) and hold._sends_position is not False
-
-
-def has_saved_position(hold: Hold) -> bool:
-    """Return whether another holder could resume too: the position is committed, or comes from the application."""
-    return has_position(hold) and (bool(hold._position) or hold._owner.checkpoints.has_saved(hold._key, hold.token))
+        return self.finished < number and self._size > 0
 
 
 def warn_of_overflow(hold: Hold, logger: logging.Logger) -> None:

@@ -4,32 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import enum
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Any, Protocol
+from typing import Any
 
 import msgspec
 
-from pydrm.agent.reconcile import Ending
+from pydrm.agent.handles.feed import NO_FEED, Feed
 from pydrm.errors import Fenced
 from pydrm.system.clock import Clock
-from pydrm.system.log import event, get_logger
-
-logger = get_logger(__name__)
-
-# The fraction of the close timeout for a running callback. The rest is for closing the connection.
-CALLBACK_PART = 0.9
-
-# The fraction of the close timeout in which callbacks may start for queued messages. Their time comes on top.
-QUEUE_PART = 0.5
-
-# The fraction of the drain timeout for which `before_close` and a backlog may delay a close. A stop counts it from its
-# own start, so that by default it still ends within the 10 s that Docker allows.
-GRACE_PART = 0.25
-
-# A release that waits longer than this for a hook reports it, which costs a Raft log entry.
-HOOK_SHOWN_S = 0.5
 
 # Set while a callback that may be retried is running, and inherited by the tasks that it starts. It collects the
 # callback's attempts to send on lost connections, as the fencing token of the hold and the error.
@@ -44,58 +28,8 @@ class NotCalled(Fenced):
     """The hold had ended, so the application's function was not called."""
 
 
-class MessageQueue(Protocol):
-    """The messages that have arrived on the handler's connection, and that the callback has not finished."""
-
-    @property
-    def resumes(self) -> bool:
-        """Whether the next connection gets them again."""
-
-    def keeps(self, message: Any) -> bool:
-        """Whether the server can send the current *message* again, and a wait for it loses no later one."""
-
-    @property
-    def is_open(self) -> bool:
-        """Whether their connection is still open."""
-
-    @property
-    def is_filling_up(self) -> bool:
-        """Whether reading has paused, or they may soon overflow."""
-
-    @property
-    def unsaved(self) -> range:
-        """The consecutive numbers of those that a close might lose, including the current one."""
-
-    @property
-    def waiting(self) -> int:
-        """How many of them wait for a call, including one that is being retried."""
-
-    def read_ahead(self) -> None:
-        """Parse data that has arrived, so that `waiting` includes it. This may take milliseconds."""
-
-    def drain(self, timeout_s: float, *, overlaps: bool) -> None:
-        """Let their callbacks start for *timeout_s* despite a release. If it *overlaps*, later ones are not lost."""
-
-    @property
-    def is_draining(self) -> bool:
-        """Whether `drain` applies to the current or the next message."""
-
-    async def catch_up(self) -> bool:
-        """Wait until they are delivered. Return False if the callback is stuck on a message."""
-
-    def report_gap(self) -> None:
-        """Log, once, that the connection has closed and a retry delays the next one, if that is so."""
-
-    def limit_retries(self, is_limited: bool = True) -> None:
-        """Retry the current message only once more if the connection is lost, or withdraw that."""
-
-    @property
-    def ends_retries(self) -> bool:
-        """Whether `limit_retries` applies now."""
-
-
 class _Admits(enum.Enum):
-    """The work that may start. `RunningCall.finish` goes down this list, and `reopen` returns to its top."""
+    """The work that may start. A close goes down this list, and `reopen` returns to its top."""
 
     EVERYTHING = enum.auto()
     # Running work may be waiting for a message, as a sender waits for its response.
@@ -108,17 +42,17 @@ _EVERYTHING, _NOTHING = _Admits.EVERYTHING, _Admits.NOTHING
 
 
 # Tens of thousands of holds have one each, so exclude it from garbage collection.
-class RunningCall(msgspec.Struct, gc=False):
+class RunningWork(msgspec.Struct, gc=False):
     """
     The work that is running for a hold, as `Hold._calls`. Kinds say when work begins and ends, and set no attribute.
 
     Attributes:
         patience_s: How long a reconnect waits for a call. After that, the call counts as hung.
-        queue: Set while a kind with a queue is receiving.
+        feed: The messages of the current run.
         callback_task: The task in which a message callback is running, or None. They run one at a time.
         callback_began_at, callback_ended_at: When a callback last began, and last ended.
         is_retrying: Whether a callback has failed, and its message is being retried.
-        is_working_off: Whether a close is waiting in `work_off`.
+        is_working_off: Whether a close is letting a feed that is behind work as usual.
         lost_messages: How many messages were dropped with the connections of this hold.
         defers_sends: Whether `drm.send` has to wait for the next connection.
         turn_waits: How often a message has had to wait for a turn.
@@ -126,7 +60,7 @@ class RunningCall(msgspec.Struct, gc=False):
 
     clock: Clock
     patience_s: float = 20.0
-    queue: MessageQueue | None = None
+    feed: Feed = NO_FEED
     callback_task: asyncio.Task[Any] | None = None
     callback_began_at: float = 0.0
     callback_ended_at: float = 0.0
@@ -167,7 +101,17 @@ class RunningCall(msgspec.Struct, gc=False):
     @property
     def is_draining(self) -> bool:
         """Whether another message is to be delivered despite `stops_messages`."""
-        return self.queue is not None and not self.is_retrying and self.queue.is_draining
+        return not self.is_retrying and self.feed.is_draining
+
+    @property
+    def is_calling(self) -> bool:
+        """Whether a callback is running, or a message that no queue accounts for is waiting for its turn."""
+        return self.is_running or (self.awaits_turn and not self.feed.HAS_QUEUE)
+
+    @property
+    def unsaved(self) -> range:
+        """The consecutive numbers of the messages that a close might lose."""
+        return self.feed.unsaved
 
     @property
     def async_call_began_at(self) -> float | None:
@@ -184,7 +128,7 @@ class RunningCall(msgspec.Struct, gc=False):
     @property
     def is_urgent(self) -> bool:
         """Whether a release is waiting for messages of this hold, so that they go ahead of other resources'."""
-        return self.is_closing and (self.queue is None or self.queue.is_draining)
+        return self.is_closing and (self.feed.is_draining or not self.feed.HAS_QUEUE)
 
     @contextmanager
     def awaiting_turn(self, future: asyncio.Future[None]) -> Iterator[None]:
@@ -241,12 +185,12 @@ class RunningCall(msgspec.Struct, gc=False):
     def retries_end(self) -> None:
         self.is_retrying = False
 
-    def queue_opens(self, queue: MessageQueue) -> None:
-        """Record that a connection delivers its messages from *queue*."""
-        self.queue = queue
+    def feed_opens(self, feed: Feed) -> None:
+        """Record that the current run delivers its messages from *feed*."""
+        self.feed = feed
 
-    def queue_closes(self) -> None:
-        self.queue = None
+    def feed_closes(self) -> None:
+        self.feed = NO_FEED
         self.notify()
 
     def messages_lost(self, count: int) -> None:
@@ -294,83 +238,17 @@ class RunningCall(msgspec.Struct, gc=False):
             if on_close is not None:
                 on_close()
 
-    async def work_off(self, unsaved: Callable[[], range], timeout_s: float, check_s: float) -> None:
-        """
-        Before a close, let the handler work as usual for up to *timeout_s*, while it is behind with *unsaved* messages.
+    def stop_messages(self) -> None:
+        """After `close`, keep new messages from starting too, unless the feed is draining."""
+        self._admits = _Admits.NOTHING
 
-        It is behind if they take longer than *check_s*. If their number grows, waiting would only lose more.
-        """
-        if self.is_running and self.clock.now() - self.callback_began_at >= self.patience_s:
-            return  # it has hung
-        loop = asyncio.get_running_loop()
-        deadline, most = loop.time() + timeout_s, None
-
-        def is_done() -> bool:
-            left = unsaved()
-            return not left or left.start >= waiting.stop
-
+    @contextmanager
+    def working_off(self) -> Iterator[None]:
         self.is_working_off = True
         try:
-            while (left_s := deadline - loop.time()) > 0 and unsaved():
-                if self.queue is not None:
-                    self.queue.read_ahead()
-                waiting = unsaved()
-                most = most or len(waiting)
-                if len(waiting) > most or await self.until(is_done, min(check_s, left_s)):
-                    return
+            yield
         finally:
             self.is_working_off = False
-
-    async def finish(
-        self,
-        drain_timeout_s: float,
-        close_timeout_s: float,
-        queue_s: float,
-        ending: Ending,
-        show: Callable[[str], None],
-        fields: Mapping[str, object],
-    ) -> float:
-        """
-        Keep new work from starting, and wait for what is running. Return what is left of *close_timeout_s*.
-
-        Hooks and senders get *drain_timeout_s*, and *show* is called with a detail if they are slow. Unless the
-        *ending* is a suspension, queued messages that might be lost are delivered too, for *queue_s*.
-        """
-        overdue = event("callback.overdue", fields)
-        self.close()
-        if self.queue is not None and ending is not Ending.SUSPENSION:
-            self.queue.drain(queue_s, overlaps=ending is Ending.OVERLAP)
-
-        # First, hooks and senders get `drain_timeout`, in two parts so that only a long wait is shown.
-        if not await self.wait_for_hook(min(drain_timeout_s, HOOK_SHOWN_S)):
-            show(f"waiting for {self.label} to finish")
-            if not await self.wait_for_hook(drain_timeout_s - HOOK_SHOWN_S):
-                logger.warning("%s did not finish within drain_timeout and is cancelled", self.label, extra=overdue)
-        self._admits = _Admits.NOTHING
-        if not self._is_calling and not self.is_draining:
-            return close_timeout_s
-
-        # Then the callback that is running gets its part of `close_timeout`. It has returned once the queue's next one
-        # begins. A poll has no queue, and all callbacks for its response share the timeout.
-        begun, timeout_s = self.clock.now(), CALLBACK_PART * close_timeout_s
-        has_returned = await self.until(
-            lambda: not self._is_calling or (self.queue is not None and self.callback_began_at > begun),
-            max(timeout_s, queue_s) if self.is_draining else timeout_s,
-        )
-        left_s = close_timeout_s - min(self.clock.now() - begun, timeout_s)
-        if has_returned:
-            # Finally the queue gets its part, and its last callback gets as long as the first, from its own start.
-            await self.until(lambda: not self.is_draining, queue_s)
-            last_s = self.callback_began_at + timeout_s - self.clock.now()
-            has_returned = await self.until(lambda: not self.is_running, last_s)
-        if not has_returned:
-            logger.warning("a callback did not finish within close_timeout and is cancelled", extra=overdue)
-        return left_s
-
-    @property
-    def _is_calling(self) -> bool:
-        """Whether a callback is running, or a message that no queue accounts for is waiting for its turn."""
-        return self.is_running or (self.queue is None and self.awaits_turn)
 
     async def wait_for_hook(self, timeout_s: float) -> bool:
         """Wait until no `finishing` block is running. Return False after *timeout_s* seconds."""

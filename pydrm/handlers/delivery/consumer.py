@@ -1,5 +1,5 @@
 """
-`Deliverer`: decodes each message, passes it to the callback, alone or in a `Batch`, and then notes the checkpoint.
+`Consumer`: decodes each message, passes it to the callback, alone or in a `Batch`, and then notes the checkpoint.
 
 It doesn't read. The Redis kinds pass it what they have received, and `Receiver` adds the loop for other connections.
 
@@ -22,10 +22,10 @@ from pydrm.core.state.records.failures import Scope
 from pydrm.core.state.records.resource import Json
 from pydrm.errors import Reconnect
 from pydrm.handlers.delivery.batches import Batch
-from pydrm.handlers.delivery.callbacks import Callback, CallbackFailed, RetriesEnded, call, call_with_batch
+from pydrm.handlers.delivery.callbacks import Callback, Retried
+from pydrm.handlers.delivery.calling import CallbackFailed, MessageCall, RetriesEnded
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.decoding import EmptyMessage, PositionFinder
-from pydrm.handlers.delivery.retries import Retried
 from pydrm.handlers.fields.unused_position import warn_once
 from pydrm.system.log import event
 
@@ -35,12 +35,12 @@ _UNDECODABLE = FailedAttempt("", brief="the messages could not be decoded", scop
 _HEARTBEATS_MAX = 20
 
 
-class Deliverer[T, M: Message](ABC):
+class Consumer[T, M: Message](ABC):
     """
     A subclass decodes the data of one connection, of type *T*, to messages of type *M*.
 
     Attributes:
-        PROPAGATED_ERRORS: The errors of a callback that end the connection; see `call`.
+        PROPAGATED_ERRORS: The errors of a callback that end the connection; see `MessageCall`.
         UNUSABLE: The released name of the log event for a message that cannot be used.
         finished: The number of messages that were delivered or skipped.
         is_delivering: Whether a message or a batch is being delivered. It stays set if that is interrupted.
@@ -108,16 +108,7 @@ class Deliverer[T, M: Message](ABC):
             position = self._received_position = path.of(message.data)
         self.is_delivering = True
         try:
-            await call(
-                self._callback,
-                message,
-                self._counts,
-                self.LOGGER,
-                describe=self._describe,
-                let_through=self.PROPAGATED_ERRORS,
-                decode=self._decode_again,
-                received=data,
-            )
+            await self._call_for(data, message).run()
         except CallbackFailed:
             self.finished += 1
             self.is_delivering = False
@@ -144,9 +135,6 @@ class Deliverer[T, M: Message](ABC):
             await self._deliver_batch(batch)
             start = end
 
-    def read_ahead(self) -> None:  # noqa: B027 (most deliverers have nothing to do)
-        """See `Inbox`."""
-
     @abstractmethod
     def _message(self, data: T) -> M | None:
         """Decode *data*; return None if it has nothing for the callback. Raises ValueError or RecursionError."""
@@ -159,7 +147,6 @@ class Deliverer[T, M: Message](ABC):
 
     async def _deliver_batch(self, batch: Batch[T, M]) -> None:
         """Call the callback until *batch* is empty. If this raises, the unfinished messages remain in *batch*."""
-        assert isinstance(self._callback, Retried)
         count = batch.decode(self._message)
         if count:
             self._hold.note_message(count)
@@ -173,22 +160,22 @@ class Deliverer[T, M: Message](ABC):
             if self._position_path is not None:
                 self._received_position = self._position_path.of(first.data)
             self.is_delivering = True
+            call = self._call_for(batch.data[0], first)
+            call.batch = batch
             try:
-                await call_with_batch(
-                    self._callback,
-                    batch,
-                    self._counts,
-                    self.LOGGER,
-                    describe=self._describe,
-                    let_through=self.PROPAGATED_ERRORS,
-                    decode=self._decode_again,
-                )
+                await call.run()
             except Reconnect as request:
                 raise self._reconnecting(request) from None
             self.is_delivering = False
             self._finish(batch.remove_called())
             # The last message came after any undecodable one, so the resource is not failing.
             self._hold._attempts.worked(CALLBACK_SCOPES)
+
+    def _call_for(self, data: T, message: M) -> MessageCall:
+        logger, errors = self.LOGGER, self.PROPAGATED_ERRORS
+        return MessageCall(
+            self._callback, message, self._counts, logger, self._describe, errors, self._decode_again, data
+        )
 
     async def _share_loop(self) -> None:
         """

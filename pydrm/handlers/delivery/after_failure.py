@@ -1,0 +1,90 @@
+"""
+`next_step`: decides what follows when a message callback has raised an exception. Pure.
+
+`calling` collects the facts and takes the step. Decision 0018 has the reasons.
+"""
+
+from __future__ import annotations
+
+import enum
+
+import attrs
+
+from pydrm.agent.handles.replay import Replay
+from pydrm.handlers.delivery.callbacks import OnError
+
+
+class Next(enum.Enum):
+    """
+    Attributes:
+        GIVE_UP: The callback has `on_error="skip"`, or is a poll's, which repeats its request.
+        SPLIT: Call it again at once with the first half of its batch, to find the bad message.
+        SKIP: The message counts as done, so the checkpoint passes it.
+        REQUEST_AGAIN: The message cannot be skipped, so its poll fails.
+        DROP_UNANSWERED: Drop the message, because its reply needs a connection that is lost.
+        RECONNECT: Replace the lost connection, and so get the message again.
+        END_RETRIES: The same, because the application has called `reconnect`.
+        RETRY: Call it again after a delay. The feed waits meanwhile.
+    """
+
+    GIVE_UP = enum.auto()
+    SPLIT = enum.auto()
+    SKIP = enum.auto()
+    REQUEST_AGAIN = enum.auto()
+    DROP_UNANSWERED = enum.auto()
+    RECONNECT = enum.auto()
+    END_RETRIES = enum.auto()
+    RETRY = enum.auto()
+
+
+@attrs.frozen(kw_only=True)
+class Facts:
+    """
+    What is known about one failed call.
+
+    Attributes:
+        on_error: The option of its callback.
+        replay: The row of its feed.
+        is_kept: Whether the server can send this very message again; see `Feed.keeps`.
+        is_custom_kind: Whether the message comes from `Hold.deliverer`.
+        is_batch: Whether the callback takes a list.
+        is_alone: Whether the call had only one message.
+        is_permanent: Whether it has raised `Permanent`.
+        can_skip: False for a poll's `next_request`, whose result is needed.
+        has_lost_send: Whether the error results from a send on a lost connection.
+        can_reconnect: Whether the kind has a connection to replace.
+        is_last: Whether the connection is lost and `reconnect` was called before this retry.
+    """
+
+    on_error: OnError | None = None
+    replay: Replay = Replay.LIVE
+    is_kept: bool = False
+    is_custom_kind: bool = False
+    is_batch: bool = False
+    is_alone: bool = True
+    is_permanent: bool = False
+    can_skip: bool = True
+    has_lost_send: bool = False
+    can_reconnect: bool = True
+    is_last: bool = False
+
+
+def next_step(facts: Facts) -> Next:
+    if facts.on_error == "skip":
+        return Next.GIVE_UP
+
+    if facts.is_permanent and not facts.is_alone:
+        return Next.SPLIT
+    if facts.is_permanent:
+        return Next.SKIP if facts.can_skip else Next.REQUEST_AGAIN
+
+    # No retry can send on a lost connection, because that is only replaced after this call. But on a live feed, a
+    # reconnect would cost the queue. A custom handler may need one to notice the loss, so it can choose that.
+    is_sent_again = facts.is_kept or not facts.replay.loses
+    prefers_restart = facts.is_custom_kind and facts.on_error == "retry"
+    if facts.has_lost_send and not (facts.is_batch or is_sent_again or prefers_restart):
+        return Next.DROP_UNANSWERED
+    if facts.has_lost_send and facts.can_reconnect:
+        return Next.RECONNECT
+
+    return Next.END_RETRIES if facts.is_last else Next.RETRY
