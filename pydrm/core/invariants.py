@@ -107,6 +107,11 @@ def _assignments_fit_records(state: State) -> Iterator[str]:
             yield f"{name} is {assignment.phase.value} although it is parked"
         if record.following is not None and assignment.phase is not Phase.REMOVING:
             yield f"{name} has a pending definition and is {assignment.phase.value}"
+        if record.following is not None and protocol_active(state.settings, Since.PENDING_DEFINITIONS):
+            if any(holder.revision >= record.revision for holder in assignment.holders()):
+                yield f"the pending definition of {name} has the revision of the removed one"
+            if name in state.quarantined or record.is_self_paused:
+                yield f"the pending definition of {name} has the suspension of the removed one"
         if assignment.phase is Phase.HELD and assignment.holder and assignment.holder.revision != record.revision:
             yield f"{name} is held at revision {assignment.holder.revision}, defined at {record.revision}"
     for name, slot in state.assignments:
@@ -309,6 +314,11 @@ def _check_budgets(state: State) -> Iterator[str]:
             in_cooldown.setdefault(name, {})[group] = None
     if state.in_cooldown != in_cooldown:
         yield f"{_short(state.in_cooldown)} are indexed as in cooldown, should be {_short(in_cooldown)}"
+    if state.configured_budgets and not protocol_active(state.settings, Since.CONFIGURED_BUDGETS):
+        yield "budgets are recorded as configured before protocol 10"
+    for group in sorted(state.configured_budgets):
+        if group not in state.budgets or not state.budgets[group].limits:
+            yield f"{group} is recorded as a configured budget, and has no limits"
     for group, budget in state.budgets.items():
         if budget.group != group:
             yield f"the budget of {group} is stored under another name"

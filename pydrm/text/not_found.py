@@ -10,8 +10,8 @@ def not_found(ids: Sequence[str], *, first_exists: bool = False) -> str:
     Describe the resources *ids*, which a command didn't find.
 
     Args:
-        first_exists: Whether `get` finds the first one. The cluster overlooks a resource that was removed and added
-            again, until its former holder has closed it; see decision 0013.
+        first_exists: Whether `get` finds the first one. Before protocol 10, the cluster overlooks a resource that was
+            removed and added again, until its former holder has closed it; see decision 0013.
     """
     if not first_exists:
         return f"there is no resource {ids[0]!r}" + (f" and {len(ids) - 1} more" if ids[1:] else "")

@@ -14,6 +14,7 @@ from itertools import count
 from random import Random
 
 from pydrm import ClusterRefused, ConfigurationError, DrmError, Hold, Resource, ResourceManager, Unavailable
+from pydrm.core.protocol_history import Since
 from pydrm.testing.simulation.host import SimHost
 from tests.consistency.history import Act, Call, History, Outcome, Reading
 
@@ -207,6 +208,10 @@ class Process:
         definition = self.manager.get(resource)
         if definition is None:
             return Reading(is_closing=is_closing)
-        is_paused = not is_closing and record.suspension is not None and record.suspension.cause.name == "PAUSED"
+        is_pending = is_closing and state.settings.protocol >= Since.PENDING_DEFINITIONS
+        has_pause = record.suspension is not None and record.suspension.cause.name == "PAUSED"
+        is_paused = has_pause and (is_pending or not is_closing)
+        saved = state.checkpoints.get((resource, 0))
+        is_checkpoint_new = is_pending and saved is not None and saved.token == record.revision
         origin, _ = self.manager.get_checkpoint(resource) or (None, 0)
-        return Reading(definition["version"], origin, is_paused, is_closing)
+        return Reading(definition["version"], origin, is_paused, is_closing, is_checkpoint_new)

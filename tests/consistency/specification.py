@@ -17,11 +17,9 @@ Step = tuple[Reading, Reading | bool]
 def steps(state: Reading, call: Call) -> Iterator[Step]:
     """Yield each state that *call* may leave behind, with the result that it then has."""
     if state.is_closing:
-        yield _while_closing(state, call)
-        if call.name == "resume" and state.version is not None:
-            yield state, True  # it was added again, so it exists, and isn't paused
+        yield from _while_closing(state, call)
         # The close may have ended just before the call. The former checkpoint goes with it.
-        state = Reading(state.version)
+        state = Reading(state.version, state.checkpoint if state.is_checkpoint_new else None, state.is_paused)
     yield from _documented(state, call)
 
 
@@ -41,27 +39,30 @@ def _documented(state: Reading, call: Call) -> Iterator[Step]:
         yield state._replace(is_paused={"pause": True, "resume": False}[call.name]), True
 
 
-def _while_closing(state: Reading, call: Call) -> Step:
+def _while_closing(state: Reading, call: Call) -> Iterator[Step]:
     if call.name == "add":
-        return state._replace(version=call.value), True
-    if state.version is not None:
-        if call.name == "remove":
-            return state._replace(version=None), True
-        return _allow_added_again_while_closing(state, call)
-    if call.name == "remove":
-        return _allow_repeated_remove(state)
-    return state, Reading(is_closing=True) if call.name == "read" else False
+        yield state._replace(version=call.value), True
+    elif state.version is None and call.name == "remove":
+        yield _allow_repeated_remove(state)
+    elif state.version is None:
+        yield state, Reading(is_closing=True) if call.name == "read" else False
+    elif call.name == "remove":
+        yield Reading(checkpoint=state.checkpoint, is_closing=True), True
+    else:
+        yield from _allow_added_again_while_closing(state, call)
 
 
-def _allow_added_again_while_closing(state: Reading, call: Call) -> Step:
+def _allow_added_again_while_closing(state: Reading, call: Call) -> Iterator[Step]:
     """
-    Allowance 1: a resource that was removed and added again has only its definition until its former holder has closed.
+    Allowance 1: a resource that was removed and added again has the former checkpoint until its holder has closed.
 
-    `set_checkpoint` doesn't find it, and changes nothing. Nor do `pause` and `resume` on a node of 0.10.2.
-    `get_checkpoint` still returns the former resource's checkpoint. The deciders would have to change, which needs a
-    new protocol.
+    Before protocol 10, `set_checkpoint` doesn't find it. Nor do `pause` and `resume` on a node of 0.10.2.
     """
-    return state, state if call.name == "read" else False
+    is_new = state.is_checkpoint_new or call.name == "set_checkpoint"
+    yield from _documented(state._replace(is_checkpoint_new=is_new), call)
+    has_been_found = state.is_paused or state.is_checkpoint_new
+    if call.name != "read" and not has_been_found:
+        yield state, False
 
 
 def _allow_repeated_remove(state: Reading) -> Step:

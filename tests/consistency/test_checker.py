@@ -76,6 +76,10 @@ LINEARIZABLE = {
     ],
     "allowance: repeated remove while closing": [add(1), remove(), remove(), read(is_closing=True), remove(False)],
     "resumed while closing": [*added_again(), resume(), read(2, checkpoint=7, is_closing=True)],
+    "paused and set while closing": [
+        *(*added_again(), pause(), read(2, checkpoint=7, is_paused=True, is_closing=True)),
+        *(set_checkpoint(8), read(2, checkpoint=8, is_paused=True)),
+    ],
     "removed again while closing": [*added_again(), remove(), read(is_closing=True), read()],
 }
 
@@ -96,7 +100,9 @@ NOT_LINEARIZABLE = {
     "not found after the close": [*added_again(), read(2), pause(False)],
     "not found after a call that found it": [*added_again(), pause(), resume(False)],
     "not found, but takes effect": [*added_again(), set_checkpoint(8, False), read(2, checkpoint=8)],
-    "found while closing": [*added_again(), pause(), read(2, checkpoint=7, is_closing=True)],
+    "lost pause while closing": [*added_again(), pause(), read(2, checkpoint=7, is_closing=True)],
+    "pause is lost with the close": [*added_again(), pause(), read(2)],
+    "checkpoint is lost with the close": [*added_again(), set_checkpoint(8), read(2)],
     "definition is missing while closing": [*added_again(), read(is_closing=True)],
     "remove misses what was added again": [*added_again(), remove(False)],
     "any checkpoint while closing": [*added_again(), read(2, checkpoint=9, is_closing=True)],

@@ -18,6 +18,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from pydrm.core.commands.budgets import (
+    ApplyBudget,
     EndHoldback,
     EndHour,
     HoldBack,
@@ -99,7 +100,7 @@ from pydrm.core.decide.placement import placement
 from pydrm.core.decide.protocol import PROTOCOL, protocol_active
 from pydrm.core.machine import Outcome, apply
 from pydrm.core.state.records.assignments import Condition
-from pydrm.core.state.records.capabilities import REQUEST_HOOK
+from pydrm.core.state.records.capabilities import BUDGETS_HOOK, REQUEST_HOOK
 from pydrm.core.state.records.definitions import Definition
 from pydrm.core.state.records.events import Delivery, DeliveryState
 from pydrm.core.state.records.failures import Fault, Origin, Scope
@@ -208,6 +209,8 @@ class RandomLog:
                 (4, self._set_checkpoint),
                 (4, self._add_configured),
                 (3, self._remove_configured),
+                (2, lambda: replace(self._set_budget(), if_absent=True)),
+                (3, lambda: ApplyBudget(self._config(), self._set_budget())),
                 (2, self._add_newer),
                 (3, self._fail),
                 (3, self._blame),
@@ -620,7 +623,7 @@ class RandomLog:
         described = self._describe()
         assert isinstance(described, Describe)
         kinds = (*described.kinds, "webhook", "http_stream", self.random.choice([*BUILT_IN_MARKERS.values(), "other"]))
-        hooks = self.random.choice([(), (f"{REQUEST_HOOK}sign",)])
+        hooks = self.random.choice([(), (f"{REQUEST_HOOK}sign",), (BUDGETS_HOOK + self._config(),)])
         return replace(described, kinds=kinds, hooks=hooks, config=self._config())
 
     def _uncordon(self) -> Command:

@@ -25,6 +25,7 @@ from pydrm.core.codec import (
     split_entry,
 )
 from pydrm.core.commands.budgets import (
+    ApplyBudget,
     EndHoldback,
     EndHour,
     HoldBack,
@@ -167,6 +168,7 @@ COMMANDS: list[Command] = [
     ResumeResources(("one",)),
     GiveUp("a", 4, (Failure("one", 0, 11, "refused"),), 60_000),
     EndQuarantine("one", 12),
+    ApplyBudget("digest", SetBudget("g", connections=3)),
     Postpone("a", 1, (HandleRef("one", 0, 11),)),
     Blame("one", 11, "order", 1_800_000_000_123),
     Publish("evt_1", "a.b", b"\x00{}", "application/json", True, Publisher("one", 0, 11)),
@@ -225,6 +227,7 @@ NUMBERS = {
     EndQuarantine: 21,
     Blame: 97,
     Postpone: 98,
+    ApplyBudget: 105,
     Publish: 22,
     ClaimDeliveries: 23,
     SettleDeliveries: 24,

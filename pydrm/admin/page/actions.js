@@ -34,13 +34,13 @@ export const retry = ({ id }) => confirm({
   run: () => ask("v1/resources/reconnect", { body: { id } }),
 });
 
-export const release = ({ id, holder }) => confirm({
+export const release = ({ id, holder, token }) => confirm({
   title: `Force-release ${id} from ${holder}?`,
   text: `Another node opens it immediately. If ${holder} still has it open, the third party sees two connections. ` +
     `Use this only if the holder does not close it.`,
   verb: "Force release",
   reason: "required",
-  run: (reason) => ask("v1/resources/release", { body: { id, reason } }),
+  run: (reason) => ask("v1/resources/release", { body: { id, reason, token } }),
 });
 
 export const cordon = ({ node }) => confirm({

@@ -12,7 +12,7 @@ class SetBudget(Command, frozen=True, omit_defaults=True):
     Set the cluster-wide limits of a group, replacing earlier ones. 0 means unlimited.
 
     Attributes:
-        if_absent: Do nothing if the group already has a limit.
+        if_absent: The budget is from a node's configuration. Do nothing if the group already has a limit.
         connections_per_node: The connection limit of each node; since protocol 2.
     """
 
@@ -23,6 +23,13 @@ class SetBudget(Command, frozen=True, omit_defaults=True):
     sessions_per_day: int = 0
     if_absent: bool = False
     connections_per_node: int = 0
+
+
+class ApplyBudget(Command, frozen=True):
+    """Apply *budget* from the configured ones with the digest *config*; see `decide.configured`. Since protocol 10."""
+
+    config: str
+    budget: SetBudget
 
 
 class Take(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):

@@ -17,6 +17,8 @@ Decisions about budgets: cluster-wide limits on a group of resources that use th
              moves at once.
     Rule 7.  Third parties that limit by IP address need a per-node limit. Placement prefers nodes with room. A resource
              moves off a full node if another node has room.
+    Rule 8.  A budget that a node sets from its configuration counts as configured, until a call changes or removes it.
+             `decide.configured` applies the edits of such budgets. Since protocol 10.
 
 In rule 6, a holder cannot ask before protocol 9, and a resource that is not open waits too before protocol 3.
 """
@@ -36,7 +38,7 @@ from pydrm.core.decide.handoff import Trigger
 from pydrm.core.decide.placement.candidates import Candidates
 from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
-from pydrm.core.state.changes import BudgetChanged, BudgetDropped, Cause, Change
+from pydrm.core.state.changes import BudgetChanged, BudgetDropped, BudgetOriginChanged, Cause, Change
 from pydrm.core.state.records.assignments import Assignment, Holder, Phase
 from pydrm.core.state.records.budgets import CONNECTIONS_MAX, Budget, Cooldown
 from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
@@ -62,12 +64,26 @@ def may_wait_to_connect(state: State, group: str) -> bool:
     return group in state.in_cooldown if group else bool(state.in_cooldown)
 
 
-def decide_set_budget(state: State, command: SetBudget) -> Decision:
+def has_limits(state: State, budget: SetBudget) -> bool:
+    """Return whether the group of *budget* has exactly its limits, and any at all. Thread-safe."""
+    old, per_node = state.budgets.get(budget.group), state.per_node.get(budget.group, 0)
+    if old is None or not old.limits or per_node != budget.connections_per_node:
+        return False
+    limits = (old.connects_per_s, old.connections, old.requests_per_s, old.sessions_per_day)
+    return limits == _limits(budget, per_node)
+
+
+def _limits(budget: SetBudget, per_node: int) -> tuple[float, int, float, int]:
+    """Return the limits as a `Budget` stores them. Connections are counted even if only *per_node* limits them."""
+    connections = budget.connections or (CONNECTIONS_MAX if per_node else 0)
+    return (budget.connects_per_s, connections, budget.requests_per_s, budget.sessions_per_day)
+
+
+def decide_set_budget(state: State, command: SetBudget, *, from_config: bool = False) -> Decision:
     if not 1 <= len(command.group) <= GROUP_CHARACTERS_MAX:
         return rejected(Reason.INVALID, f"the name of a group has 1 to {GROUP_CHARACTERS_MAX} characters")
     per_node = command.connections_per_node if protocol_active(state.settings, Since.CONNECTIONS_PER_NODE) else 0
-    connections = command.connections or (CONNECTIONS_MAX if per_node else 0)
-    limits = (command.connects_per_s, connections, command.requests_per_s, command.sessions_per_day)
+    limits = _limits(command, per_node)
     if not all(isfinite(limit) and limit >= 0 for limit in (*limits, per_node)):
         return rejected(Reason.INVALID, f"a limit of {command.group} is no number from 0 up")
     old = state.budgets.get(command.group)
@@ -82,7 +98,17 @@ def decide_set_budget(state: State, command: SetBudget) -> Decision:
     is_same = new == old and per_node == state.per_node.get(command.group, 0)
     if is_same or (old is None and not new.limits):
         return Decision(Done(unchanged=1))
-    return Decision(Done(updated=1), (_kept(new, per_node),))
+    is_configured = new.limits and (from_config or command.if_absent)
+    origin = record_origin(state, command.group, is_configured=is_configured)
+    return Decision(Done(updated=1), (_kept(new, per_node), *origin))
+
+
+def record_origin(state: State, group: str, *, is_configured: bool) -> tuple[Change, ...]:
+    """Return the change, if one is needed, that records whether a configuration decides about *group* (rule 8)."""
+    was_configured = group in state.configured_budgets
+    if is_configured == was_configured or not protocol_active(state.settings, Since.CONFIGURED_BUDGETS):
+        return ()
+    return (BudgetOriginChanged(group, is_configured),)
 
 
 def decide_take(state: State, command: TakePermits) -> Decision:

@@ -115,6 +115,24 @@ class Draft:
         if not (record.following or record.definition).topics:
             self._end_subscription(record.definition.id)
 
+    def add_again(self, record: Record, definition: Definition) -> None:
+        """
+        Make *definition* the pending one of a resource that is being removed. Since protocol 10.
+
+        It doesn't inherit a pause. Its revision tells a checkpoint that is set for it from that of the former one.
+        """
+        self.define(replace(record, following=definition, revision=self.number(), suspension=None))
+
+    def is_removed(self, resource: str) -> bool:
+        """Return whether an operator's command treats *resource* as absent. Before protocol 10, a pending one is."""
+        record, assignment = self.record(resource), self.assignment((resource, 0))
+        if record is None or assignment is None:
+            return True
+        return assignment.phase is Phase.REMOVING and not self._has_pending(record)
+
+    def _has_pending(self, record: Record) -> bool:
+        return record.following is not None and self.protocol_active(Since.PENDING_DEFINITIONS)
+
     def change(self, assignment: Assignment, cause: Cause) -> None:
         self._assignments[assignment.key] = assignment
         self.changes.append(AssignmentChanged(assignment, cause))
@@ -139,8 +157,8 @@ class Draft:
             revision=record.revision,
             ticket=self._next_number,
             following=record.following is not None,
-            # A resource that was removed and then added again is not suspended any more.
-            suspended=record.suspension is not None and old.phase is not Phase.REMOVING,
+            # A removal ends a suspension.
+            suspended=record.suspension is not None and not self.is_removed(key[0]),
             target=target,
             group=definition.group,
         )
@@ -156,14 +174,22 @@ class Draft:
             return True
         if new.ticket == context.ticket:
             self.number()
-        if old.phase is Phase.REMOVING and new.phase is Phase.WAITING and record.following is not None:
-            self.define(Record(record.following, revision=self.number()))
-            self._retire_checkpoint(key)
-            self.restore_checkpoint(record.following)
+        if old.phase is Phase.REMOVING and new.phase is not Phase.REMOVING:
+            self._begin_pending(record, key)
         if new.phase is not Phase.WAITING and new.ticket:
             new = replace(new, ticket=0, previous="")
         self.change(new, cause)
         return True
+
+    def _begin_pending(self, record: Record, key: AssignmentKey) -> None:
+        """Replace the removed definition with the pending one, now that its last holder is gone."""
+        assert record.following is not None
+        is_own, checkpoint = self._has_pending(record), self.checkpoint(key)
+        self.define(Record(record.following, self.number(), suspension=record.suspension if is_own else None))
+        was_set_for_it = is_own and checkpoint is not None and checkpoint.token == record.revision
+        if not was_set_for_it:
+            self._retire_checkpoint(key)
+            self.restore_checkpoint(record.following)
 
     def save(self, checkpoint: Checkpoint) -> None:
         self._checkpoints[checkpoint.key] = checkpoint

@@ -23,16 +23,19 @@ from pydrm.core.commands.settings import (
     StartTokens,
 )
 from pydrm.core.decide.decision import Decision, rejected
+from pydrm.core.decide.draft import Draft
 from pydrm.core.decide.protocol import seen_since
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.changes import (
     BootstrapRecorded,
+    Change,
     FirstListsChanged,
     Formed,
     SettingsChanged,
     TokensStarted,
     VotersChanged,
 )
+from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.records.nodes import NodeState
 from pydrm.core.state.records.settings import Settings, Voter
 from pydrm.core.state.responses import Done, Reason, Rejected
@@ -140,7 +143,22 @@ def decide_raise_protocol(state: State, command: RaiseProtocol) -> Decision:
     raised = SettingsChanged(replace(settings, protocol=command.to), was_older)
     is_new = command.to >= Since.FIRST_LISTS and _is_new(state, settings)
     # In this order, so that another thread never sees a new cluster with this protocol and without the record.
-    return Decision(Done(), (FirstListsChanged({}), raised) if is_new else (raised,))
+    changes = (FirstListsChanged({}), raised) if is_new else (raised,)
+    if settings.protocol < Since.PENDING_DEFINITIONS <= command.to:
+        return Decision(Done(), (*_separate_pending(state), *changes))
+    return Decision(Done(), changes)
+
+
+def _separate_pending(state: State) -> list[Change]:
+    """Take from each pending definition the pause and the revision of the removed one, which would now be its own."""
+    draft = Draft(state)
+    # The scan is rarely needed, and takes long with a million resources.
+    if any(phase == Phase.REMOVING.value for phase, *_ in state.index.statuses):
+        pending = {id: record for id, record in state.records.items() if record.following is not None}
+        for _, record in sorted(pending.items()):
+            assert record.following is not None
+            draft.add_again(record, record.following)
+    return draft.changes
 
 
 def _is_new(state: State, settings: Settings) -> bool:

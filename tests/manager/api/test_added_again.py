@@ -1,4 +1,4 @@
-"""After `remove` and `add`, the former holder may still be closing. `pause` waits, and other calls say so."""
+"""After `remove` and `add`, the former holder may still be closing. Calls act on the new definition."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import aiohttp
 import pytest
 
 from pydrm import Client, ClusterRefused, Resource, ResourceManager
+from pydrm.core.decide import protocol
 from pydrm.testing.background import Background
 from tests.waiting import until, wait_until
 
@@ -26,7 +27,7 @@ class Node:
         drm.handler("job", self._job, guarded=True)
         self.url = background.serve(background.start(drm))
         self.client = Client(self.url, timeout=60)
-        self.client.finish_upgrade()
+        wait_until(lambda: drm._node.engine.state.settings.protocol == protocol.PROTOCOL)
         self.client.add(Resource("feed", kind="job"), Resource("other", kind="job"))
         wait_until(lambda: self.client.resource("feed")["state"] == "open")
         self.client.remove("feed")
@@ -46,11 +47,16 @@ class Node:
 
 
 @pytest.fixture
-def node():
+def node(request, monkeypatch):
+    # The newest protocol that the node activates.
+    monkeypatch.setattr(protocol, "PROTOCOL", getattr(request, "param", protocol.PROTOCOL))
     with Background() as background:
         node = Node(background)
         yield node
         node.finish_closing()
+
+
+under_protocol_9 = pytest.mark.parametrize("node", [9], indirect=True)
 
 
 def rejection(call, *arguments):
@@ -60,6 +66,31 @@ def rejection(call, *arguments):
     return str(raised.value)
 
 
+def test_pause_and_set_checkpoint_do_not_wait_for_the_former_holder(node):
+    client = node.client
+
+    assert client.pause("gone", "feed", "other") == ["feed", "other"]
+    client.set_checkpoint("feed", 7)
+    node.finish_closing()
+
+    wait_until(lambda: client.resource("feed")["state"] == "paused")
+    assert client.get_checkpoint("feed") == 7
+
+
+def test_resume_undoes_that_pause(node):
+    node.client.pause("feed")
+
+    assert node.client.resume("feed") == ["feed"]
+    node.finish_closing()
+
+    wait_until(lambda: node.client.resource("feed")["state"] == "open")
+
+
+def test_why_says_what_it_waits_for(node):
+    assert node.client.why("feed")["because"].startswith("it was removed and added again, and waits for a to close")
+
+
+@under_protocol_9
 def test_errors_name_the_former_holder_and_a_retry_works(node):
     client = node.client
 
@@ -85,6 +116,7 @@ def test_other_causes_keep_their_explanation(node):
     assert "there is no resource 'feed'" in rejection(client.move, "feed", "a")
 
 
+@under_protocol_9
 def test_pause_waits_for_the_former_holder(node):
     with ThreadPoolExecutor(1) as pool:
         pausing = pool.submit(node.client.pause, "gone", "feed", "other")
@@ -97,6 +129,7 @@ def test_pause_waits_for_the_former_holder(node):
     wait_until(lambda: node.client.resource("feed")["state"] == "paused")
 
 
+@under_protocol_9
 def test_pause_that_times_out_names_the_former_holder(node):
     async def post():
         url = f"{node.url}/v1/resources/pause?timeout=0.5"
@@ -109,5 +142,6 @@ def test_pause_that_times_out_names_the_former_holder(node):
     wait_until(lambda: node.client.resource("other")["state"] == "paused")
 
 
+@under_protocol_9
 def test_resume_does_not_wait_because_the_resource_is_not_paused(node):
     assert node.client.resume("gone", "feed", "other") == ["feed", "other"]
