@@ -14,9 +14,10 @@ from pydrm.core.state.records.budgets import Budget, Cooldown
 from pydrm.core.state.records.definitions import Definition, Record
 from pydrm.core.state.records.settings import Settings, Voter
 from pydrm.core.state.responses import Done, Reason, Rejected
-from pydrm.core.state.state import State
+from pydrm.core.state.state import State, digest_of
 from pydrm.core.tables.table import ShortTable, Table, fingerprint
 from tests.core.build import add, cluster, remove
+from tests.core.random_log import RandomLog
 
 
 def record(id: str, revision: int = 1) -> Record:
@@ -152,3 +153,13 @@ def test_only_the_newest_incarnation_whose_lease_has_not_ended_is_current():
     assert not machine.state.is_current(("a", 1))
     assert not machine.state.is_current(("b", 2))
     assert not machine.state.is_current(("c", 0))
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_digest_parts_are_not_affected_by_later_entries(seed):
+    """A status keeps them, and another thread hashes them later."""
+    log = RandomLog(seed, newest=True)
+
+    taken = [(log.state.digest_parts, log.state.digest) for _ in log.go_on(400)]
+
+    assert [digest_of(parts) for parts, _ in taken] == [digest for _, digest in taken]

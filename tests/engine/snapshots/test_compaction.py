@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import tracemalloc
+
 import pytest
 
 from pydrm.engine.disk.entries import ENTRY_BYTES
@@ -434,6 +436,22 @@ def test_entries_after_the_snapshot_stay():
     assert contents(journal) == ([(NO_OP, 3, 1), (b"four", 4, 1), (b"five", 5, 1)], 2, "b")
     assert journal.bytes == 2 * ENTRY_BYTES + len(b"fourfive")
     assert (journal.getRaftCommitIndex(), journal.dirty) == (3, False)
+
+
+def test_commands_before_the_snapshot_are_not_kept_while_the_log_is_read():
+    """The files go back to the older snapshot, and that part of the log can be as large as the state."""
+    disk, size = small_disk(), 100_000
+    add_synced(opened(disk), *[bytes(size)] * 50, b"after")
+
+    tracemalloc.start()
+    try:
+        journal = opened(disk, (50, 1), begun=True)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+
+    assert journal[:] == [(NO_OP, 50, 1), (b"after", 51, 1)]
+    assert peak < 10 * size
 
 
 def test_a_snapshot_of_the_last_entry_leaves_only_the_base():
