@@ -221,6 +221,9 @@ class _Engine:
         self._log.add(command, response := asyncio.Future())
         return await response
 
+    def share_entries(self, is_joined: Callable[[], bool]) -> None:
+        """Do nothing: entries cost nothing here."""
+
     async def read(self, look: Callable[[State], object]) -> object:
         return look(self.state)
 
