@@ -1,13 +1,14 @@
 """
 Measures the CPU time of ordinary, light workloads on three nodes with their Raft logs on disk. Linux only.
 
-    forward      each websocket message is published for one of many signed HTTPS webhooks. The peer is an outbox: three
-                 replicas and one unreplicated PostgreSQL server, which also deduplicate, store positions and claim
-                 each delivery. It needs `pip install asyncpg`.
+    forward      each websocket message is published for one of many signed HTTPS webhooks. The peers are outboxes:
+                 three replicas and PostgreSQL, which also deduplicate, store positions and claim each delivery. One has
+                 a single server. The other has two standbys, one of which must confirm each commit, so that its events
+                 survive a machine, as pydrm's do. They need `pip install asyncpg`.
     checkpoints  the same messages are only received, with and without `checkpoint_field`
     streams      idle Redis streams, beside nodes without resources; the Redis server is not counted
 
-The two sides of a comparison take turns. CPU time is summed over their processes, and includes that of being idle.
+The sides of a comparison take turns. CPU time is summed over their processes, and includes that of being idle.
 """
 
 from __future__ import annotations
@@ -38,6 +39,7 @@ from websockets.asyncio.client import connect
 
 from benchmarks.peers import servers
 from benchmarks.peers.processes import Process
+from benchmarks.requirements import require
 from pydrm import Message, RedisStream, Resource, ResourceManager, Webhook, Websocket, event_id
 from pydrm.testing.ports import Ports
 
@@ -57,6 +59,9 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=5, help="of each round (default: 5)")
     parser.add_argument("--rounds", type=int, default=3, help="(default: 3)")
     options = parser.parse_args()
+    if "forward" in options.only:
+        require("asyncpg", programs=[servers.find_postgres()])
+    require(programs=["openssl", "redis-server"] if "streams" in options.only else ["openssl"])
     for name in options.only:
         print(f"{name} (load {os.getloadavg()[0]:.1f})", flush=True)
         with contextlib.ExitStack() as stack:
@@ -67,11 +72,11 @@ def main() -> None:
 def forward(bed: Testbed) -> Sides:
     fields: dict[str, Any] = {"secret": "whsec_" + base64.b64encode(KEY).decode(), "allow": ["127.0.0.0/8"]}
     hooks = [Webhook(f"hook-{n}", url=f"{bed.https}/{n}", topics=f"t{n}", **fields) for n in range(WEBHOOKS)]
-    port, postgres = bed.server(servers.POSTGRES, servers.find_postgres())
-    return {
-        "pydrm": bed.cluster([*hooks, *feeds(bed, "pydrm", on_message="forward", checkpoint_field="seq")]),
-        "outbox": [postgres, *(bed.fork(outbox, bed, name, port) for name in NAMES)],
-    }
+    databases = {"outbox": bed.postgres(standbys=0), "replicated-outbox": bed.postgres(standbys=2)}
+    sides = {"pydrm": bed.cluster([*hooks, *feeds(bed, "pydrm", on_message="forward", checkpoint_field="seq")])}
+    for side, (port, postgres) in databases.items():
+        sides[side] = [*postgres, *(bed.fork(outbox, bed, side, name, port) for name in NAMES)]
+    return sides
 
 
 def checkpoints(bed: Testbed) -> Sides:
@@ -82,7 +87,7 @@ def checkpoints(bed: Testbed) -> Sides:
 
 
 def streams(bed: Testbed) -> Sides:
-    url = f"redis://127.0.0.1:{bed.server('Redis', 'redis-server')[0]}"
+    url = f"redis://127.0.0.1:{bed.redis()}"
     idle = [RedisStream(f"s{n}", url=url, streams=f"s{n}", on_message="ignore") for n in range(STREAMS)]
     return {f"{STREAMS} streams": bed.cluster(idle), "none": bed.cluster([])}
 
@@ -113,8 +118,12 @@ async def compare(bed: Testbed, sides: Sides, options: argparse.Namespace, *, is
         each = "" if is_idle else f", {1000 * cpu_s / count:.2f} ms per message"
         lag = f", latency {1000 * statistics.median(lags_s[side]):.1f} ms" if posts else ""
         print(f"  {side}: {cpu_s / options.seconds:.1%} of a core{each}{lag}")
-    ratios = [one / other for one, other in zip(*used_s.values(), strict=True)]
-    print(f"  ratio: {statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})", flush=True)
+    first, *peers = sides
+    for peer in peers:
+        ratios = [one / other for one, other in zip(used_s[first], used_s[peer], strict=True)]
+        print(
+            f"  ratio to {peer}: {statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})", flush=True
+        )
     bed.close()
     await third_party.stop()
 
@@ -145,11 +154,26 @@ class Testbed:
     def close(self) -> None:
         self._stack.close()
 
-    def server(self, kind: str, program: str) -> tuple[int, Process]:
-        [(port, command)] = servers.commands(kind, program, self._directory, self._ports).items()
-        process = Process(command, self._directory / "server.log", user=servers.user(kind))
-        self._stack.callback(process.terminate, signal.SIGINT)
-        return port, process
+    def redis(self) -> int:
+        """Start a server, and return its port."""
+        [(port, command)] = servers.commands("Redis", "redis-server", self._directory, self._ports).items()
+        self._serve("Redis", command)
+        return port
+
+    def postgres(self, *, standbys: int) -> tuple[int, list[Process]]:
+        """Start a primary and its *standbys*, one of which must confirm each commit. Return its port, and them all."""
+        self._directory.chmod(0o711)
+        directory = Path(tempfile.mkdtemp(dir=self._directory))
+        [(port, primary)] = servers.commands(servers.POSTGRES, servers.find_postgres(), directory, self._ports).items()
+        commands = [[*primary, "--synchronous_standby_names=ANY 1 (*)"] if standbys else primary]
+        for number in range(standbys):
+            data = directory / f"standby-{number}"
+            subprocess.run(["cp", "-a", directory / "postgres", data], check=True)
+            (data / "standby.signal").touch()
+            upstream = f"--primary_conninfo=host=127.0.0.1 port={port} user=postgres sslmode=disable"
+            # The last of two equal options counts.
+            commands.append([*primary, "-D", str(data), "-p", str(self._ports.reserve()), upstream])
+        return port, [self._serve(servers.POSTGRES, command) for command in commands]
 
     def cluster(self, resources: Sequence[Resource]) -> list[Process]:
         peers = {name: f"127.0.0.1:{self._ports.reserve()}" for name in NAMES}
@@ -160,6 +184,11 @@ class Testbed:
     def fork(self, main: Callable[..., Any], *arguments: object) -> Process:
         process = Process(lambda: asyncio.run(main(*arguments)), Path("/dev/stderr"))
         self._stack.callback(process.terminate)
+        return process
+
+    def _serve(self, kind: str, command: Sequence[str]) -> Process:
+        process = Process(command, self._directory / "server.log", user=servers.user(kind))
+        self._stack.callback(process.terminate, signal.SIGINT)
         return process
 
 
@@ -243,11 +272,11 @@ CLAIM = """update outbox set due = now() + '30 s', attempt = attempt + 1
     returning n, id, hook, body"""
 
 
-async def outbox(bed: Testbed, name: str, port: int) -> None:
+async def outbox(bed: Testbed, side: str, name: str, port: int) -> None:
     import asyncpg
 
     async def read(feed: str) -> None:
-        async for text in await connect(f"{bed.ws}/outbox", proxy=None, ping_interval=None):
+        async for text in await connect(f"{bed.ws}/{side}", proxy=None, ping_interval=None):
             data = json.loads(text)
             id = hashlib.sha256(f"{feed} {data['seq']}".encode()).hexdigest()[:40]
             await pool.execute(PUBLISH, id, random.randrange(WEBHOOKS), json.dumps(data), feed, data["seq"])

@@ -33,7 +33,8 @@ def test_comparison_with_peers_runs_as_a_script_in_any_directory(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("command", "package"), [("host", "uvicorn"), ("peers --uvloop", "uvloop"), ("exactly_once", "psycopg_pool")]
+    ("command", "package"),
+    [("host", "uvicorn"), ("peers --uvloop", "uvloop"), ("exactly_once", "psycopg_pool"), ("forwarding", "asyncpg")],
 )
 def test_package_that_only_a_child_needs_is_named_at_once(command, package):
     name, *options = command.split()
