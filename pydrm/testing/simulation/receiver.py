@@ -2,7 +2,7 @@
 A simulated webhook receiver that accounts for every acknowledged event.
 
 For each of its webhooks, an event is accepted by the receiver, still in the event store, discarded by the app, or
-counted and logged as dropped.
+counted and logged as dropped. `Order` and `Repeats` check the requests.
 
 A request that has been sent arrives even if the sending process dies. A response arrives only if that process is still
 running.
@@ -24,6 +24,7 @@ from pydrm.engine import resource_of
 from pydrm.handlers.http.response import RequestFailed
 from pydrm.handlers.webhook.poster import Post, Reply
 from pydrm.testing.simulation.order import Order
+from pydrm.testing.simulation.repeats import Repeats
 from pydrm.testing.simulation.third_party import CallLater, Host, SimThirdParty
 from pydrm.text.wording import reworded
 
@@ -74,6 +75,7 @@ class SimReceiver:
         call_later: CallLater,
         random: Callable[[], float],
         states: Callable[[], Iterable[State]],
+        drain_timeout_s: float,
     ) -> None:
         self.refuses = False
         self.fails = False
@@ -92,6 +94,7 @@ class SimReceiver:
         self._trace = trace
         self._call_later = call_later
         self._order = Order(states)
+        self._repeats = Repeats(now, states, drain_timeout_s)
         self.random = random
 
     def works(self) -> None:
@@ -202,12 +205,19 @@ class SimPoster:
 
         key = (post.url.rpartition("/")[2], post.headers["webhook-id"])
         promise = Promise(once=post.fresh, ordered=bool(hold.resource.get("ordered")))
+        request, problem = receiver._repeats.sent(hold, key[1])
+        receiver._violate(problem)
         receiver.sent(self.host, key, promise, response)
         try:
             async with asyncio.timeout(post.timeout_s):
                 status = await replied
         except TimeoutError:
+            receiver._repeats.failed(request)
             raise RequestFailed(f"no response within {post.timeout_s:g} s", sent=True) from None
+        if 200 <= status < 300:
+            receiver._repeats.succeeded(request)
+        else:
+            receiver._repeats.failed(request)
         return Reply(status, {"Location": "https://receiver.example/moved"} if 300 <= status < 400 else {})
 
     async def close(self) -> None:
