@@ -104,6 +104,9 @@ class HttpProtocol(ResponseHandler):
     def resume_reading(self, *args: bool, **kwargs: bool) -> None:
         # First, because aiohttp may parse what it has kept back, and pause again. Its arguments vary by version.
         self.pauses.record_resume()
+        # aiohttp calls this for each chunk that is read, and would run its parser again, which has kept nothing back.
+        if not self._reading_paused and not self._unpacks:
+            return
         super().resume_reading(*args, **kwargs)
         if self._report_loss is not None:
             self._retry_loss()

@@ -12,7 +12,7 @@ import pytest
 
 from pydrm.handlers.fields.route import Route
 from pydrm.handlers.http.client import READ_BYTES, HttpClient
-from pydrm.handlers.http.protocol import HEADER_BYTES_MAX, METADATA_BYTES_MAX, METADATA_LINES_MAX
+from pydrm.handlers.http.protocol import HEADER_BYTES_MAX, METADATA_BYTES_MAX, METADATA_LINES_MAX, HttpProtocol
 from pydrm.handlers.http.redirects import Request
 from pydrm.handlers.http.response import RequestFailed
 from tests.handlers.holds import attempts
@@ -199,3 +199,23 @@ def test_client_closes_although_the_body_of_a_lost_connection_is_unread(closes_r
         response.close()
 
     run_scenario(scenario)
+
+
+def test_reading_a_chunk_does_not_run_the_parser_again(run_scenario, monkeypatch):
+    """aiohttp resumes reading after each chunk. Most events of a stream have a chunk of their own."""
+    reads, data_received = [], HttpProtocol.data_received
+    monkeypatch.setattr(
+        HttpProtocol, "data_received", lambda self, data: (reads.append(data), data_received(self, data))
+    )
+
+    async def scenario():
+        async with Exchange(OK + CHUNKED + b"1\r\na\r\n" * 100) as exchange:
+            response, body = await exchange.stream(), b""
+            while len(body) < 100:
+                body += await response.read()
+            response.close()
+
+    run_scenario(scenario)
+
+    assert reads
+    assert b"" not in reads
