@@ -267,7 +267,7 @@ def test_read_ahead_of_a_websocket():
 
     for _ in range(10):
         for _ in range(3):
-            buffer.put(Frame(Opcode.BINARY, bytes(AHEAD_BYTES_MAX // 4)))
+            buffer.put([Frame(Opcode.BINARY, bytes(AHEAD_BYTES_MAX // 4))])
         while buffer.messages:
             buffer.take()
 
@@ -281,7 +281,7 @@ async def test_batch_resumes_reading_only_once_it_has_made_room(cluster):
 
     for resumed in range(5):
         while len(buffer.messages) < 5:
-            buffer.put(Frame(Opcode.BINARY, bytes(AHEAD_BYTES_MAX // 4)))
+            buffer.put([Frame(Opcode.BINARY, bytes(AHEAD_BYTES_MAX // 4))])
         for expected in (resumed, resumed + 1):
             buffer.take()
             buffer.refill()

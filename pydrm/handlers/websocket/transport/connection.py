@@ -106,7 +106,7 @@ def _check_decoder() -> None:
     provides(extension, "decoder", "pydrm doesn't limit the data after the end of a compressed stream")
 
 
-class Connection(FlowControl, asyncio.Protocol):
+class Connection(FlowControl):
     """Implements `WebsocketConnection`, which documents the methods for the session."""
 
     def __init__(self, protocol: ClientProtocol, endpoint: Endpoint) -> None:
@@ -242,26 +242,27 @@ class Connection(FlowControl, asyncio.Protocol):
 
     # --- called by `FlowControl` -------------------------------------------------------------------------------------
 
-    def _parse(self, data: bytes | memoryview) -> None:
+    def _parse(self, data: bytes, start: int, stop: int) -> int:
         if self._response_parser is not None:
-            data = self._read_response(self._response_parser, bytes(data))
-            if not data:
-                return
+            start = stop - len(self._read_response(self._response_parser, data[start:stop]))
+            if start == stop:
+                return stop
         queue, protocol = self._queue, self._protocol
         # Compressed frames are never plain. After a close frame or an error, splitting a flood would block the loop.
         if protocol.extensions or protocol.state is not _OPEN:
-            self._parse_frames(data)
+            self._parse_frames(memoryview(data)[start:stop])
         else:
-            start = 0
-            for length, payloads, size in self._splitter.split(data):
+            for length, payloads, size in self._splitter.split(data, start, stop):
+                stop = start + length
                 # The protocol rejects a message between fragments, and discards those after an error or a close frame.
                 if payloads and queue.begun is None and protocol.state is _OPEN:
                     queue.extend(payloads, size)
                 else:
-                    self._parse_frames(data[start : start + length])
-                start += length
+                    self._parse_frames(memoryview(data)[start:stop])
+                start = stop
         if queue.messages:
             self._wake()
+        return stop
 
     def _write_pong(self, data: bytes) -> None:
         self.written_bytes += len(data)
@@ -278,18 +279,21 @@ class Connection(FlowControl, asyncio.Protocol):
 
     # --- helpers -----------------------------------------------------------------------------------------------------
 
-    def _parse_frames(self, data: bytes | memoryview) -> None:
-        protocol = self._protocol
+    def _parse_frames(self, data: memoryview) -> None:
+        protocol, pongs = self._protocol, self.text_pongs
         protocol.receive_data(data)  # type: ignore[arg-type]  # it is only appended to a bytearray
+        data_frames = []
         for frame in cast("list[Frame]", protocol.events_received()):
             if frame.opcode in _DATA:
-                if self.text_pongs is None or not self._reply_to_ping(self.text_pongs, frame):
-                    self._queue.put(frame)
+                if pongs is None or not self._reply_to_ping(pongs, frame):
+                    data_frames.append(frame)
                     if frame.fin or frame.opcode is not Opcode.CONT:
                         continue
             elif frame.opcode is Opcode.PONG and frame.data == PING and self._pings is not None:
                 self._pings.record_pong()
             self.other_frames += 1
+        if data_frames:
+            self._queue.put(data_frames)
         if protocol.extensions:
             # After a final block, zlib decompresses nothing more, and keeps all further input.
             decoder = getattr(protocol.extensions[0], "decoder", None)

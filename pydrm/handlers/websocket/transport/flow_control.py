@@ -28,7 +28,7 @@ _FLOOD_S = 5.0
 PONGS_MAX = 100
 
 
-class FlowControl(asyncio.BaseProtocol):
+class FlowControl(asyncio.Protocol):
     """
     A subclass parses the data. Each transport event wakes all waiting tasks, which then recheck their condition.
 
@@ -47,7 +47,7 @@ class FlowControl(asyncio.BaseProtocol):
         self.has_unsent = False
         self.is_lost = False
         self.other_frames = 0
-        self.unparsed: memoryview | None = None
+        self.unparsed: bytes | None = None
         self._loop = asyncio.get_running_loop()
         self._slice_bytes = _SLICE_BYTES
         self._is_full = False
@@ -100,13 +100,13 @@ class FlowControl(asyncio.BaseProtocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)
 
-    def data_received(self, data: bytes | memoryview) -> None:
+    def data_received(self, data: bytes) -> None:
         if self.unparsed is not None:
-            self.unparsed = memoryview(bytes(self.unparsed) + data)
+            self.unparsed += data
         elif len(data) < SMALL_SLICE_BYTES:
-            self._parse(data)
-        elif (rest := self._parse_slices(memoryview(data))) is not None:
-            self.unparsed = memoryview(bytes(rest))  # the caller may reuse its buffer
+            self._parse(data, 0, len(data))
+        else:
+            self.unparsed = self._parse_slices(data)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.is_lost = True
@@ -126,15 +126,16 @@ class FlowControl(asyncio.BaseProtocol):
     # --- for the subclass --------------------------------------------------------------------------------------------
 
     @abstractmethod
-    def _parse(self, data: bytes | memoryview) -> None: ...
+    def _parse(self, data: bytes, start: int, stop: int) -> int:
+        """Parse *data* from *start* to *stop*, or to the end of a frame that spans it. Return where that has ended."""
 
     @abstractmethod
     def _write_pong(self, data: bytes) -> None:
         """Send what was passed to `pong`."""
 
+    @abstractmethod
     def _is_overfull(self) -> bool:
         """Return whether parsing must wait for `resume_reading`. Only called while the queue is full."""
-        return False
 
     def _caught_up(self) -> None:
         """Continue after all that was held back has been parsed."""
@@ -149,15 +150,13 @@ class FlowControl(asyncio.BaseProtocol):
 
     # --- helpers -----------------------------------------------------------------------------------------------------
 
-    def _parse_slices(self, data: memoryview) -> memoryview | None:
+    def _parse_slices(self, data: bytes) -> bytes | None:
         """Return the rest of *data* if parsing has to wait."""
-        self.other_frames = 0
-        while data:
+        self.other_frames = start = 0
+        while start < len(data):
             if self._is_full and self._is_overfull():
-                return data
-            size = self._slice_bytes
-            self._parse(data[:size])
-            data = data[size:]
+                return data[start:]
+            start = self._parse(data, start, min(start + self._slice_bytes, len(data)))
             if self.other_frames >= _FLOOD_FRAMES:
                 if self._flood_ends_at is None:
                     self._usual_slice_bytes, self._slice_bytes = self._slice_bytes, SMALL_SLICE_BYTES
@@ -165,7 +164,7 @@ class FlowControl(asyncio.BaseProtocol):
                 self._next_parse = self._loop.call_soon(self._parse_rest)
                 if not self.transport.is_closing():
                     self.transport.pause_reading()
-                return data
+                return data[start:]
         if self._flood_ends_at is not None and self._loop.time() >= self._flood_ends_at:
             self._flood_ends_at, self._slice_bytes = None, self._usual_slice_bytes
         return None

@@ -60,16 +60,20 @@ class ReceiveBuffer:
     def is_overfull(self) -> bool:
         return self._bytes > _PARSED_BYTES_MAX
 
-    def put(self, frame: Frame) -> None:
-        """Add a frame of data. `websockets` has checked the order of the fragments and their total size."""
-        message: Payload = (frame.data, frame.opcode is _TEXT)  # type: ignore[assignment]  # it is never a view
-        if self.begun is not None or not frame.fin:
-            message = self.begun = self.begun or (bytearray(), message[1])
-            message[0].extend(frame.data)
-            if not frame.fin:
-                return
-            self.begun = None
-        self.extend([message], len(message[0]))
+    def put(self, frames: list[Frame]) -> None:
+        """Add frames of data. `websockets` has checked the order of the fragments and their total size."""
+        messages, size = [], 0
+        for frame in frames:
+            message: Payload = (frame.data, frame.opcode is _TEXT)  # type: ignore[assignment]  # it is never a view
+            if self.begun is not None or not frame.fin:
+                message = self.begun = self.begun or (bytearray(), message[1])
+                message[0].extend(frame.data)
+                if not frame.fin:
+                    continue
+                self.begun = None
+            messages.append(message)
+            size += len(message[0])
+        self.extend(messages, size)
 
     def extend(self, messages: list[Payload], size: int) -> None:
         """Add complete *messages*, which have *size* bytes in all."""

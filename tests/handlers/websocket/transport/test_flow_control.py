@@ -194,9 +194,10 @@ def test_slices_are_small_until_a_flood_is_over(usual: int) -> None:
     flood, message, slices = b"!", b" ", []
 
     class Parser(FlowControl):
-        def _parse(self, data: bytes | memoryview) -> None:
-            slices.append(len(data))
-            self.other_frames += bytes(data).count(flood)
+        def _parse(self, data: bytes, start: int, stop: int) -> int:
+            slices.append(stop - start)
+            self.other_frames += data.count(flood, start, stop)
+            return stop
 
     async def scenario() -> None:
         async def largest_slice(content: bytes, then_wait_s: float) -> int:
