@@ -28,8 +28,8 @@ def test_every_example_is_checked():
     checked = set(re.findall(r'"([\w.]+)"', "".join(calls)))
     programs = {path.relative_to(EXAMPLES).parts[0] for path in EXAMPLES.glob("**/[a-z]*.py")}
 
-    # tests/sdks/test_logs.py checks each file of that folder.
-    assert programs - checked == {"sdks"}
+    # tests/sdks/test_logs.py checks each file of that folder, and the shop is a third party without a node.
+    assert programs - checked == {"sdks", "shop.py"}
 
 
 @pytest.mark.parametrize(
@@ -81,7 +81,7 @@ def test_linked_accounts_runs_without_a_warning(tmp_path):
 
     with postgres(tmp_path) as server, Ports() as ports, without_warnings("linked_accounts") as settings:
         settings |= {"PYDRM_CLUSTER": "links", "PYDRM_NODE": "a", "PYDRM_ADMIN": str(ports.reserve())}
-        settings |= {"PYDRM_LEASE_TTL": "60", "WEBHOOK_NETWORKS": "127.0.0.0/8"}
+        settings |= {"PYDRM_DATA_DIR": "var", "PYDRM_LEASE_TTL": "60", "WEBHOOK_NETWORKS": "127.0.0.0/8"}
         settings["DATABASE_URL"] = f"postgresql://postgres@127.0.0.1:{server.port}/postgres"
         with psycopg.connect(settings["DATABASE_URL"], autocommit=True) as database:
             database.execute((example / "schema.sql").read_text())

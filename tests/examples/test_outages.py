@@ -277,8 +277,8 @@ def world(monkeypatch, tmp_path):
 def test_every_example_is_covered():
     names = {path.stem for path in Path(nightly.__file__).parent.glob("*.py")}
 
-    # One only starts replicas of cluster_app, and the other only joins the cluster of first_manager.
-    assert names - EXAMPLES.keys() == {"cluster", "second_manager"}
+    # These only start replicas of cluster_app, join the cluster of first_manager, and play a third party.
+    assert names - EXAMPLES.keys() == {"cluster", "second_manager", "shop"}
 
 
 @pytest.mark.slow
