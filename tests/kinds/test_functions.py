@@ -24,6 +24,10 @@ POLL = functools.partial(HttpPoll, "a", url="http://api.test/", interval=5, on_c
 STREAM = functools.partial(HttpStream, "a", url="http://api.test/")
 
 
+def configure(resource):
+    ResourceManager(cluster="shop", node="a", resources=[resource])
+
+
 @pytest.fixture
 def drm():
     drm = ResourceManager(cluster="shop", node="a", data_dir=":memory:")
@@ -117,7 +121,14 @@ def test_replace_takes_and_keeps_functions(drm):
 def test_invalid_value_is_rejected_when_the_resource_is_used(drm, id, fields, field):
     resource = Websocket(id, url="ws://feed.test/", **fields)
 
-    for use in (drm.validate, Websocket.to_dict, pickle.dumps):
+    for use in (drm.validate, Websocket.to_dict, pickle.dumps, configure):
         with pytest.raises(InvalidResource) as raised:
             use(resource)
         assert raised.value.field == field
+
+
+def test_plain_resource_leaves_its_invalid_value_to_add_too(drm):
+    resource = Resource("a", kind="websocket", url="ws://feed.test/", account=uuid.UUID(int=1))
+
+    with pytest.raises(InvalidResource, match="must be a JSON value, not UUID"):
+        drm.validate(resource)

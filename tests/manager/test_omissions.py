@@ -29,7 +29,7 @@ def address():
 @pytest.mark.parametrize("field", ["on_message", "on_connect", "on_change"])
 def test_function_instead_of_its_name_is_rejected_with_the_remedy(field):
     with pytest.raises(InvalidResource, match=f"pass its registered name, as in {field}="):
-        Resource("btc", kind="any", **{field: on_trade})
+        Resource("btc", kind="any", **{field: on_trade}).to_dict()
 
 
 def test_function_in_another_field_is_not_taken_for_a_callback():
