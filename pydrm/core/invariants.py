@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from pydrm.core.decide import kept_checkpoints
+from pydrm.core.decide.event_store import is_subscribed
 from pydrm.core.decide.placement.candidates import accepts
 from pydrm.core.decide.placement.placement import unfinished
 from pydrm.core.decide.placement.rebalance import former_holders, has_given_up, is_exempt
@@ -25,7 +26,7 @@ from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.records.budgets import host_of
 from pydrm.core.state.records.capabilities import CAPACITY_ONE
 from pydrm.core.state.records.definitions import SuspensionCause
-from pydrm.core.state.records.events import DeliveryState, is_defunct, is_stalled
+from pydrm.core.state.records.events import ALL_SUBSCRIPTIONS, DeliveryState, is_defunct, is_stalled
 from pydrm.core.state.records.nodes import NodeState
 from pydrm.core.state.records.tables import KeptTable
 from pydrm.core.state.state import State
@@ -224,6 +225,9 @@ def _event_store_matches_records(state: State) -> Iterator[str]:
             yield f"delivery {delivery.key} is for a resource that is not defined"
         if max(delivery.died, delivery.event) >= state.next_number:
             yield f"delivery {delivery.key} has a number that is not below the counter, {state.next_number}"
+    for name in kept.offloads:
+        if name != ALL_SUBSCRIPTIONS and not is_subscribed(state, name):
+            yield f"{name} has an offload, and is no subscription"
     for cleanup in kept.cleanups.values():
         fresh.add_cleanup(cleanup)
     fresh.restored()

@@ -119,6 +119,11 @@ def _cluster(whole: ClusterReading) -> Iterator[Metric]:
     yield _counter(
         "pydrm_cluster_dropped_deliveries", "Deliveries dropped from a full event store.", whole.dropped_deliveries
     )
+    yield _gauge(
+        "pydrm_cluster_offloaded_deliveries",
+        "Deliveries that wait outside the event store.",
+        whole.offloaded_deliveries,
+    )
     yield _gauges(
         "pydrm_cluster_backlog_deliveries", "Length of the largest backlogs.", "webhook", whole.backlog_deliveries
     )

@@ -22,6 +22,7 @@ class ClusterReading:
         cooldown_s: The remaining cooldown of each third party.
         failed_deliveries: The number of webhook deliveries that are no longer retried.
         store_fill, dropped_deliveries: The used fraction of the event store, and the deliveries dropped when full.
+        offloaded_deliveries: The number of deliveries that wait outside the event store.
         backlog_deliveries, backlog_bytes: The largest backlogs, by webhook.
     """
 
@@ -34,6 +35,7 @@ class ClusterReading:
     failed_deliveries: int
     store_fill: float
     dropped_deliveries: int
+    offloaded_deliveries: int
     backlog_deliveries: Mapping[str, int]
     backlog_bytes: Mapping[str, int]
 

@@ -29,6 +29,7 @@ from pydrm.core.commands.budgets import (
     TakePermits,
 )
 from pydrm.core.commands.event_store import (
+    BeginOffload,
     Claim,
     ClaimDeliveries,
     DiscardDeliveries,
@@ -37,7 +38,9 @@ from pydrm.core.commands.event_store import (
     Publish,
     Publisher,
     PublishTo,
+    RemoveOffloaded,
     ReplayDeliveries,
+    RestoreOffloaded,
     SettleDeliveries,
     Settlement,
     Verdict,
@@ -102,7 +105,7 @@ from pydrm.core.machine import Outcome, apply
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.capabilities import BUDGETS_HOOK, REQUEST_HOOK
 from pydrm.core.state.records.definitions import Definition
-from pydrm.core.state.records.events import Delivery, DeliveryState
+from pydrm.core.state.records.events import Delivery, DeliveryState, Event
 from pydrm.core.state.records.failures import Fault, Origin, Scope
 from pydrm.core.state.records.nodes import Node, Role
 from pydrm.core.state.records.requirements import BUILT_IN_MARKERS
@@ -226,6 +229,7 @@ class RandomLog:
                 (1, lambda: NoteFounding(self.random.choice(["orders", "other"]), self.random.random() < 0.5)),
                 (2, lambda: DiscardDeliveries(self._some_dead_letters())),
                 (1, lambda: RecordFirstLists((self.random.choice(["list", "other"]),), self.random.random() < 0.5)),
+                (6, self._offload),
                 (1, lambda: DiscardWaiting(tuple(one.key for one in self._some_deliveries()))),
                 (3, lambda: PublishTo("test", "a", b"", "", to=self.random.choice(["", *sorted(self.state.records)]))),
             ]
@@ -456,6 +460,16 @@ class RandomLog:
                 by = Publisher(name, slot, token - (self.random.random() < 0.2))
         topic = self.random.choice(["a", "b", "a.b", "a.c", "c.b", "a.b.c"])
         return Publish(id, topic, self.random.randbytes(3), "text/plain", self.random.random() < 0.7, by)
+
+    def _offload(self) -> Command:
+        store = self.state.event_store
+        name = self.random.choice(["", *sorted(store.topics.patterns)])
+        if name not in store.offloads or self.random.random() < 0.1:
+            return BeginOffload(name)
+        key, total = self.random.choice([store.offloads[name].key] * 4 + ["former"]), self.random.randrange(3)
+        if self.random.random() < 0.5:
+            return RemoveOffloaded(name, key, tuple(one.event for one in self._some_deliveries()), total)
+        return RestoreOffloaded(name, key, (Event(0, "test", "a", b"123", ""),) * self.random.randrange(3), total)
 
     def _some_deliveries(self) -> list[Delivery]:
         deliveries = self.state.event_store.deliveries()

@@ -36,6 +36,7 @@ from pydrm.core.commands.budgets import (
     TakePermits,
 )
 from pydrm.core.commands.event_store import (
+    BeginOffload,
     Claim,
     ClaimDeliveries,
     DiscardDeliveries,
@@ -44,7 +45,9 @@ from pydrm.core.commands.event_store import (
     Publish,
     Publisher,
     PublishTo,
+    RemoveOffloaded,
     ReplayDeliveries,
+    RestoreOffloaded,
     SettleDeliveries,
     Settlement,
     Verdict,
@@ -104,6 +107,7 @@ from pydrm.core.commands.settings import (
 )
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.definitions import Definition
+from pydrm.core.state.records.events import Event
 from pydrm.core.state.records.nodes import Role
 from pydrm.core.state.records.resource import FIELDS_BYTES_MAX, Resource
 from pydrm.core.state.records.settings import Voter
@@ -177,6 +181,9 @@ COMMANDS: list[Command] = [
     ReplayDeliveries((("one", 77),)),
     PublishTo("e1", "a.b", b"{}", "application/json", to="one"),
     DiscardWaiting((("one", 77),)),
+    BeginOffload("one"),
+    RemoveOffloaded("one", "key", (77,), 500),
+    RestoreOffloaded("one", "key", (Event(0, "e1", "a.b", b"{}", "application/json"),), 499),
     DiscardDeliveries((("one", 77),)),
     ForgetPublished(70),
     RaiseWatermark("a", 4, 1_800_000_000_123),
@@ -235,6 +242,9 @@ NUMBERS = {
     DiscardDeliveries: 85,
     PublishTo: 86,
     DiscardWaiting: 87,
+    BeginOffload: 88,
+    RemoveOffloaded: 89,
+    RestoreOffloaded: 90,
     ForgetPublished: 26,
     RaiseWatermark: 27,
     SetBudget: 30,

@@ -41,6 +41,7 @@ ALLOWED = {
     "converts the app's values to their base types, without inspecting text": {"codec.py: plain": 1},
     "adds integers": {
         "decide/event_store.py: sum": 2,
+        "decide/offloads.py: sum": 1,
         "decide/placement/candidates.py: sum": 1,
         "decide/placement/loads.py: sum": 2,
         "decide/placement/rebalance.py: sum": 2,

@@ -13,6 +13,7 @@ import pytest
 
 from pydrm.core.codec import decode_entry
 from pydrm.core.command_table import COMMANDS
+from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.core.machine import apply
 from pydrm.core.state.state import State
 from tests.core.build import through_bytes
@@ -34,4 +35,6 @@ def test_each_entry_gives_the_stored_digest(snapshot_interval: int | None):
         if outcome.changes:
             covered.add(type(request.command))
 
-    assert covered >= COMMANDS.keys() - RARE_COMMANDS, "generate the log again"
+    # The decisions of the newest protocol may still change, so its commands needn't be in the log yet.
+    settled = {command for command, row in COMMANDS.items() if row.protocol < PROTOCOL}
+    assert covered >= settled - RARE_COMMANDS, "generate the log again"

@@ -7,6 +7,7 @@ import enum
 import msgspec
 
 from pydrm.core.commands.request import Command
+from pydrm.core.state.records.events import Event
 
 
 class Publisher(msgspec.Struct, frozen=True, gc=False):
@@ -122,6 +123,30 @@ class DiscardWaiting(Command, frozen=True):
     """Delete these deliveries, each given as (resource, event number), even if they are due or claimed."""
 
     deliveries: tuple[tuple[str, int], ...]
+
+
+class BeginOffload(Command, frozen=True):
+    """Give the subscription a key, unless it has one; see `decide.offloads`."""
+
+    resource: str
+
+
+class RemoveOffloaded(Command, frozen=True):
+    """Delete the deliveries of these event numbers, which the app has copied. It now keeps *total* deliveries."""
+
+    resource: str
+    key: str
+    events: tuple[int, ...]
+    total: int
+
+
+class RestoreOffloaded(Command, frozen=True):
+    """Store these events for the subscription alone, under new numbers. The app keeps *total* further deliveries."""
+
+    resource: str
+    key: str
+    events: tuple[Event, ...]
+    total: int
 
 
 class ForgetPublished(Command, frozen=True):

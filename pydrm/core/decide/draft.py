@@ -23,7 +23,7 @@ from pydrm.core.state.changes import (
     Undefined,
 )
 from pydrm.core.state.event_store import CLEANUP_EVENTS_MAX
-from pydrm.core.state.event_store_changes import SubscriptionEnded
+from pydrm.core.state.event_store_changes import OffloadEnded, SubscriptionEnded
 from pydrm.core.state.records.assignments import Assignment, AssignmentKey, Holder, Phase
 from pydrm.core.state.records.budgets import split_cooldown_name
 from pydrm.core.state.records.checkpoints import Checkpoint, KeptCheckpoint
@@ -257,6 +257,8 @@ class Draft:
         self.changes.append(CheckpointDropped(*key))
 
     def _end_subscription(self, resource: str) -> None:
+        if resource in self._state.event_store.offloads:
+            self.changes.append(OffloadEnded(resource))
         deliveries = self._state.event_store.by_subscription.groups.get(resource)
         if deliveries is not None and resource not in self._ended:
             self._ended[resource] = None

@@ -21,13 +21,24 @@ from pydrm.core.state.event_store_changes import (
     EventStoreChange,
     IdForgotten,
     IdRemembered,
+    OffloadChanged,
+    OffloadEnded,
     OverflowCounted,
     SubscriptionEnded,
 )
 from pydrm.core.state.indexes.backlogs import Ranking
 from pydrm.core.state.indexes.topics import TopicIndex
 from pydrm.core.state.records.definitions import Record
-from pydrm.core.state.records.events import Cleanup, Delivery, DeliveryKey, DeliveryState, Event, Overflow, Published
+from pydrm.core.state.records.events import (
+    Cleanup,
+    Delivery,
+    DeliveryKey,
+    DeliveryState,
+    Event,
+    Offloaded,
+    Overflow,
+    Published,
+)
 from pydrm.core.tables.table import GroupedTable, ShortTable, Table
 
 CLEANUP_EVENTS_MAX = 500
@@ -45,6 +56,7 @@ class EventStore:
         published: The ids that must not be published again, oldest first.
         cleanups: Event references that have yet to be released, by number.
         overflows: The counts of dropped deliveries, by subscription.
+        offloads: The subscriptions whose events the app may keep elsewhere.
         backlog_lengths, backlog_bytes: The number and the payload size of the deliveries that are not dead letters.
         defunct: The subscriptions that lose deliveries first; see `is_defunct`.
         defunct_lengths, defunct_bytes: Their backlogs alone.
@@ -64,6 +76,7 @@ class EventStore:
         self.published: Table[str, Published] = Table()
         self.cleanups: Table[int, Cleanup] = Table()
         self.overflows: Table[str, Overflow] = Table()
+        self.offloads: Table[str, Offloaded] = Table()
         self.backlog_lengths = Ranking()
         self.backlog_bytes = Ranking()
         self.defunct: dict[str, None] = {}
@@ -106,6 +119,10 @@ class EventStore:
         overflow = self.overflows.get(resource)
         return overflow.dropped if overflow is not None else 0
 
+    def offloaded(self) -> dict[str, int]:
+        """Return how many deliveries wait outside the store, for each subscription that has any. Thread-safe."""
+        return {one.resource: one.deliveries for one in list(self.offloads.values()) if one.deliveries}
+
     # --- writing
 
     def evolve(self, change: EventStoreChange) -> int:
@@ -135,6 +152,11 @@ class EventStore:
                 self.published.drop(id)
             case OverflowCounted(overflow=overflow):
                 self.overflows.put(overflow.resource, overflow)
+            case OffloadChanged(offloaded=offloaded, number=number):
+                self.offloads.put(offloaded.resource, offloaded)
+                return number
+            case OffloadEnded(resource=resource):
+                self.offloads.drop(resource)
             case _:
                 assert_never(change)
         return 0

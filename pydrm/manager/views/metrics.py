@@ -84,6 +84,7 @@ def _whole(config: Config, node: RunningNode, now: float) -> ClusterReading:
         failed_deliveries=len(state.event_store.dead),
         store_fill=store["fill"],
         dropped_deliveries=store["dropped"],
+        offloaded_deliveries=store["offloaded"],
         backlog_deliveries={row["id"]: row["deliveries"] for row in store["backlogs"]},
         backlog_bytes={row["id"]: row["bytes"] for row in store["backlogs"]},
     )
