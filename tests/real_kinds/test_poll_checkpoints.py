@@ -313,6 +313,24 @@ async def test_last_note_wins_over_earlier_ones_and_the_field(cluster, notes, sa
     assert seen == [None, saved]
 
 
+@pytest.mark.parametrize("callback", ["blocking", "waiting"])
+@with_cluster
+async def test_blocking_callback_and_awaited_checkpoint_count_as_notes(cluster, callback):
+    def register(drm):
+        @drm.on_message
+        def blocking(response):
+            response.note_checkpoint(response.data["at"])
+
+        @drm.on_message
+        async def waiting(response):
+            await response.hold.checkpoint(response.data["at"])
+
+    poll = await Script(lambda query: {"at": 7}).run(cluster, register=register, on_change=callback, max_pages=1)
+
+    assert poll.checkpoint == "7"
+    assert not cluster.records
+
+
 @with_cluster
 async def test_note_of_a_failed_callback_is_dropped(cluster):
     def callback(response):
