@@ -3,7 +3,7 @@ Plays both third parties of the README: a shop at which each account gets an ord
 
     python examples/shop.py --port 9000
 
-    ws://HOST/orders/ACCOUNT?after=TIME    sends the orders after that time, and then new ones
+    ws://HOST/orders/ACCOUNT?since=TIME    sends the orders from that time on, and then new ones
     http://HOST/hooks/NAME                 prints each event that is posted to it
 """
 
@@ -18,8 +18,8 @@ from aiohttp import web
 async def orders(request: web.Request) -> web.WebSocketResponse:
     socket = web.WebSocketResponse()
     await socket.prepare(request)
-    after = int(request.query.get("after") or time.time())
-    sending = asyncio.create_task(send_orders(socket, request.match_info["account"], after))
+    since = int(request.query.get("since") or time.time())
+    sending = asyncio.create_task(send_orders(socket, request.match_info["account"], since))
     try:
         # Reading answers the client's pings, and notices its close.
         async for _ in socket:
@@ -30,8 +30,8 @@ async def orders(request: web.Request) -> web.WebSocketResponse:
     return socket
 
 
-async def send_orders(socket: web.WebSocketResponse, account: str, after: int) -> None:
-    for second in itertools.count(after + 1):
+async def send_orders(socket: web.WebSocketResponse, account: str, since: int) -> None:
+    for second in itertools.count(since):
         await asyncio.sleep(second - time.time())
         await socket.send_json({"id": f"{account}-{second % 100_000}", "time": second})
 
