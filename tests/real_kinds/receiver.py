@@ -13,10 +13,11 @@ class Receiver:
         statuses: The response to an event id, or else to a path. Other requests are accepted.
         headers: Those of each response.
         accepted: The path and event id of each request that it has accepted.
+        bodies: Their media types and bodies.
     """
 
     def __init__(self):
-        self.statuses, self.headers, self.accepted, self.requests = {}, {}, [], 0
+        self.statuses, self.headers, self.accepted, self.bodies, self.requests = {}, {}, [], [], 0
 
     async def start(self, cluster):
         self._host = await cluster.serve_http(self._respond)
@@ -36,6 +37,7 @@ class Receiver:
         status = self.statuses.get(id) or self.statuses.get(path, 200)
         if status == 200:
             self.accepted.append((path, id))
+            self.bodies.append((request.content_type, await request.read()))
         return web.Response(status=status, headers=self.headers)
 
 

@@ -1,4 +1,8 @@
-"""`Database` is a pool of PostgreSQL connections for callbacks and hooks. `Streams` stores each message in it once."""
+"""
+`Database` is a pool of PostgreSQL connections for callbacks and hooks.
+
+`Streams` stores each message in it once, and `BacklogTable` keeps the long backlogs of webhooks there.
+"""
 
 import re
 
@@ -14,7 +18,8 @@ try:
 except ImportError as error:
     raise ImportError(f"{__name__} needs psycopg and psycopg-pool: install pydrm[postgres] ({error})") from error
 
+from pydrm.integrations.postgres.backlog_table import BacklogTable
 from pydrm.integrations.postgres.database import Database
 from pydrm.integrations.postgres.streams import Streams
 
-__all__ = ["Database", "Streams"]
+__all__ = ["BacklogTable", "Database", "Streams"]

@@ -1,0 +1,387 @@
+"""`BacklogTable` with a real node, receiver and PostgreSQL, judged by what the receiver accepts."""
+
+import asyncio
+import contextlib
+from collections import Counter
+
+import psycopg
+import pytest
+from aiohttp import web
+
+from pydrm import ClusterRefused, ResourceManager
+from pydrm.core.state.records import events
+from pydrm.integrations.postgres import (
+    BacklogTable,
+    Database,
+    backlog_inventory,
+    backlog_mover,
+    backlog_policy,
+    backlog_rows,
+    backlog_table,
+)
+from pydrm.integrations.postgres.backlog_rows import BacklogRows
+from pydrm.manager.api.offload import Offload
+from tests.integrations.streams_database import new_tables, servers
+from tests.real_kinds.receiver import Receiver
+from tests.waiting import PATIENCE_S
+
+pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+
+STORE, BATCH = 100, 10
+ID = BacklogTable.resource.id
+
+
+@pytest.fixture
+def anyio_backend():
+    return "asyncio"
+
+
+@pytest.fixture(scope="module")
+def urls(tmp_path_factory):
+    with servers(tmp_path_factory) as urls:
+        yield urls
+
+
+@pytest.fixture(autouse=True)
+def _small_and_fast(monkeypatch):
+    for module, values in {
+        events: {"EVENTS_MAX": STORE},
+        backlog_policy: {"EVENTS_MAX": STORE, "DOWN_AFTER_S": 0.2, "RETURNED_MAX": BATCH},
+        backlog_mover: {"OFFLOADED_MAX": BATCH, "PROBE_MIN_S": 0.2, "_PROBE_MAX_S": 0.2},
+        backlog_rows: {"PART_ROWS": 7},
+        backlog_inventory: {"PART_ROWS": 7},
+        backlog_table: {"_POLL_MAX_S": 0.02, "_RETRY_S": 0.02, "SURVEY_MIN_S": 0.1, "_STATUS_S": 0.05},
+    }.items():
+        for name, value in values.items():
+            monkeypatch.setattr(module, name, value)
+
+
+@pytest.fixture
+async def shop(urls, request, tmp_path):
+    async with contextlib.AsyncExitStack() as cleanups:
+        cleanups.enter_context(new_tables(urls))
+        database = await cleanups.enter_async_context(Database(urls[getattr(request, "param", "direct")]))
+        shop = Shop(cleanups, database, tmp_path)
+        shop.receiver = await Receiver().start(shop)
+        yield shop
+
+
+async def until(condition):
+    async with asyncio.timeout(PATIENCE_S):
+        while True:
+            result = condition()
+            if await result if asyncio.iscoroutine(result) else result:
+                return
+            await asyncio.sleep(0.01)
+
+
+class Shop:
+    def __init__(self, cleanups, database, directory):
+        self._cleanups, self.database, self._directory = cleanups, database, directory
+
+    async def serve_http(self, handler):
+        server = await asyncio.get_running_loop().create_server(web.Server(handler, access_log=None), "127.0.0.1", 0)
+        self._cleanups.callback(server.close)
+        return f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+
+    async def start(self, *webhooks, data="first", cluster="shop", **arguments):
+        """Start a node on the data directory *data*, and add *webhooks*."""
+        settings = {"data_dir": self._directory / data, "lease_ttl": 60, "stall_timeout": 60}
+        self.drm = ResourceManager(cluster=cluster, node="a", resources=[BacklogTable.resource], **settings)
+        BacklogTable(self.drm, self.database, **arguments)
+        await self._cleanups.enter_async_context(self.drm)
+        await self.drm.add(*webhooks)
+        await until(lambda: self.drm.resource(ID)["state"] == "open")
+        return self.drm
+
+    async def with_backlog(self, count=30, **arguments):
+        """Start with the paused webhook "ann", and offload all but 3 of its *count* events. Return their ids."""
+        await self.start(self.receiver.webhook("ann"), **arguments)
+        await self.pause("ann")
+        return await self.publish("ann", count)
+
+    async def pause(self, id):
+        await self.drm.pause(id)
+        await until(lambda: self.drm.resource(id)["state"] == "paused")
+
+    async def publish(self, id, count, prefix="e"):
+        """Publish *count* events for a webhook that gets none, no faster than they are offloaded."""
+        ids = [f"{id}-{prefix}{number:03}" for number in range(count)]
+        for start in range(0, count, 20):
+            await asyncio.gather(*(self.drm.publish(id, one, event_id=one) for one in ids[start : start + 20]))
+            await until(lambda: self._is_offloaded(id))
+        return ids
+
+    async def _is_offloaded(self, id):
+        [backlog] = await self.drm.webhooks.backlogs(id)
+        return backlog.pending <= backlog_policy.STAYING
+
+    async def rows(self):
+        return (await self.database.sql("select count(*) from pydrm_backlogs"))[0][0]
+
+    async def until_empty(self):
+        async def is_empty():
+            return not await self.rows() and not await self.drm.webhooks.backlogs()
+
+        await until(is_empty)
+
+    def assert_received(self, ids, *, repeats=0, path="ann"):
+        received = self.receiver.ids(path)
+        assert sorted(set(received)) == sorted(ids)
+        assert len(received) - len(ids) <= repeats, Counter(received).most_common(3)
+
+
+def logged(caplog, name):
+    return [record.getMessage() for record in caplog.records if getattr(record, "event_name", "") == name]
+
+
+@pytest.mark.parametrize("shop", ["direct", "pooled"], indirect=True)
+async def test_outage_that_exceeds_the_store_loses_nothing(shop):
+    shop.receiver.statuses["ann"] = 500
+    drm = await shop.start(shop.receiver.webhook("ann"), shop.receiver.webhook("bob"))
+    ids = await shop.publish("ann", 2 * STORE)
+    await drm.publish("bob", {}, event_id="healthy")
+    await until(lambda: shop.receiver.ids("bob") == ["healthy"])
+
+    # Only a probe can find out that the receiver is back.
+    shop.receiver.statuses.clear()
+    await until(lambda: len(set(shop.receiver.ids("ann"))) > 2 * STORE - 20)
+    await drm.webhooks.retry("ann")
+    await shop.until_empty()
+
+    # Requests in flight may be offloaded as the outage ends, and are then repeated.
+    assert set(shop.receiver.ids("ann")) == set(ids)
+    assert drm.status()["event_store"]["dropped"] == 0
+
+
+async def test_returned_event_is_unchanged(shop):
+    drm = await shop.start(shop.receiver.webhook("ann", topics="ann.#"))
+    await shop.pause("ann")
+    payload = bytes(range(256)) * 1024
+    for number in range(5):
+        await drm.publish("ann.images", payload, event_id=f"e{number}", content_type="image/png")
+    await until(shop.rows)
+    await drm.add(shop.receiver.webhook("ann", path="moved", topics="ann.#"))
+
+    await drm.resume("ann")
+    await shop.until_empty()
+
+    shop.assert_received([f"e{number}" for number in range(5)], path="moved")
+    assert set(shop.receiver.bodies) == {("image/png", payload)}
+
+
+async def test_app_status_and_metrics_see_what_waits(shop):
+    await shop.with_backlog()
+    drm = shop.drm
+    await until(lambda: drm.resource(ID)["detail"] == "offloaded events: 27; webhooks: 1")
+
+    [backlog], store = await drm.webhooks.backlogs(), drm.status()["event_store"]
+    metrics = {one.name: one.samples for one in drm.collector().collect()}
+
+    assert (backlog.pending, backlog.offloaded, await shop.rows()) == (3, 27, 27)
+    assert store["offloaded"] == store["backlogs"][0]["offloaded"] == 27
+    assert metrics["pydrm_cluster_offloaded_deliveries"][0].value == 27
+
+
+async def test_rejected_events_do_not_block_the_rest(shop):
+    ids = await shop.with_backlog()
+    shop.receiver.statuses |= dict.fromkeys(ids[:BATCH] + ids[-3:], 422)
+
+    await shop.drm.resume("ann")
+
+    await until(lambda: set(shop.receiver.ids("ann")) == set(ids[BATCH:-3]))
+
+
+STEPS = [(BacklogRows, "insert"), (Offload, "remove"), (Offload, "restore"), (BacklogRows, "delete")]
+
+
+class Interruption:
+    """Stops the second call of a step that moves events, before or after it takes effect."""
+
+    def __init__(self, monkeypatch, owner, name, when):
+        self.reached, self.continues, self.error, self.late_call = asyncio.Event(), asyncio.Event(), None, None
+        method, calls = getattr(owner, name), []
+
+        async def interrupted(*arguments, **options):
+            if not arguments[-1] or calls.append(name) or len(calls) != 2:
+                return await method(*arguments, **options)
+            self.late_call = lambda: method(*arguments, **options)
+            result = await self.late_call() if when == "after" else None
+            self.reached.set()
+            await self.continues.wait()
+            if self.error is not None:
+                raise self.error
+            return result if when == "after" else await self.late_call()
+
+        monkeypatch.setattr(owner, name, interrupted)
+
+
+async def outage(shop):
+    await shop.pause("ann")
+    ids = await shop.publish("ann", 40)
+    await shop.drm.resume("ann")
+    await shop.until_empty()
+    return ids
+
+
+@pytest.mark.parametrize("when", ["before", "after"])
+@pytest.mark.parametrize(("owner", "name"), STEPS)
+@pytest.mark.parametrize("fault", ["crash", "database", "move"])
+async def test_fault_at_any_step_loses_nothing(shop, monkeypatch, fault, owner, name, when):
+    step = Interruption(monkeypatch, owner, name, when)
+    drm = await shop.start(shop.receiver.webhook("ann"))
+    scenario = asyncio.create_task(outage(shop))
+    await until(step.reached.is_set)
+
+    # An exception ends the handler with all that it knows, as a crash does.
+    step.error = {"crash": RuntimeError("crash"), "database": psycopg.OperationalError("down"), "move": None}[fault]
+    if fault == "move":
+        await drm.pause(ID)
+        await asyncio.sleep(0.1)
+    step.continues.set()
+    if fault == "move":
+        await until(lambda: drm.resource(ID)["state"] == "paused")
+    await drm.resume(ID)
+
+    knows_outcome = fault == "database" and name == "delete"
+    shop.assert_received(await scenario, repeats=0 if fault == "move" or knows_outcome else BATCH)
+
+
+@pytest.mark.parametrize(("owner", "name"), STEPS)
+async def test_late_step_of_a_frozen_holder_loses_nothing(shop, monkeypatch, owner, name):
+    monkeypatch.setattr(backlog_table, "_SURVEY_MAX_S", 0.5)  # only a survey finds rows that are inserted late
+    step = Interruption(monkeypatch, owner, name, "before")
+    step.continues.set()
+    ids = await shop.with_backlog()
+    drm, receiver = shop.drm, shop.receiver
+    # The events return, and are offloaded again under the same ids.
+    receiver.statuses["ann"] = 500
+    await drm.resume("ann")
+    await until(step.reached.is_set)
+    await shop.pause("ann")
+    await until(lambda: shop._is_offloaded("ann"))
+
+    await step.late_call()
+    receiver.statuses.clear()
+    await drm.resume("ann")
+    await shop.until_empty()
+
+    shop.assert_received(ids, repeats=BATCH)
+
+
+async def test_database_outage_is_shown_and_heals(shop, caplog):
+    ids = await shop.with_backlog()
+    await shop.database.sql("revoke all on pydrm_backlogs from app")
+    await shop.drm.resume("ann")
+    await until(lambda: "permission denied" in shop.drm.resource(ID)["detail"])
+
+    await shop.database.sql("grant all on pydrm_backlogs to app")
+    await shop.until_empty()
+
+    shop.assert_received(ids)
+    assert len(logged(caplog, "postgres.offload_failing")) == len(logged(caplog, "postgres.offload_works")) == 1
+
+
+@pytest.mark.parametrize("is_running", [True, False])
+async def test_rows_of_a_removed_webhook_never_reach_its_successor(shop, is_running):
+    await shop.with_backlog()
+    drm = shop.drm
+    if not is_running:
+        await shop.pause(ID)
+
+    await drm.remove("ann")
+    await drm.add(shop.receiver.webhook("ann"))
+    await drm.publish("ann", {}, event_id="new")
+    await drm.resume(ID)
+    await shop.until_empty()
+
+    shop.assert_received(["new"])
+
+
+async def test_new_cluster_adopts_rows_only_for_the_same_receiver(shop):
+    ids = await shop.with_backlog()
+    await shop.drm.add(shop.receiver.webhook("bob"))
+    await shop.pause("bob")
+    await shop.publish("bob", 10)
+    await shop.drm.stop()
+
+    drm = await shop.start(shop.receiver.webhook("bob", path="other"), data="second")
+    shop.receiver.statuses["ann"] = 410
+    await drm.add(shop.receiver.webhook("ann"))
+    await shop.pause("ann")
+    # These have the same numbers as the adopted events once had.
+    later = await shop.publish("ann", 60, prefix="later")
+    shop.receiver.statuses.clear()
+    await drm.resume("ann")
+    await drm.webhooks.retry("ann")
+    await until(lambda: len(set(shop.receiver.ids("ann"))) == 27 + 60)
+
+    assert set(shop.receiver.ids("ann")) == {*ids[:-3], *later}
+    assert shop.receiver.ids("other") == []
+    assert await shop.database.sql("select count(*) from pydrm_backlogs where webhook = 'bob'") == [(7,)]
+
+
+async def test_cluster_with_another_name_leaves_the_rows_alone(shop):
+    await shop.with_backlog()
+    await shop.drm.stop()
+
+    drm = await shop.start(shop.receiver.webhook("ann"), data="second", cluster="staging")
+    await shop.pause("ann")
+    await shop.publish("ann", 10, prefix="own")
+
+    assert (drm.status()["event_store"]["offloaded"], await shop.rows()) == (7, 27 + 7)
+
+
+async def test_old_rows_expire_and_are_counted(shop, monkeypatch):
+    monkeypatch.setattr(backlog_table, "_SURVEY_MAX_S", 0.1)
+    ids = await shop.with_backlog()
+
+    await shop.database.sql(
+        "update pydrm_backlogs set stored_at = now() - interval '8 days' where event_id < %s", [ids[20]]
+    )
+    await until(lambda: shop.drm.status()["messages"]["discarded_messages"] == 20)
+    await until(lambda: shop.drm.status()["event_store"]["offloaded"] == 7)
+    await shop.drm.resume("ann")
+    await shop.until_empty()
+
+    shop.assert_received(ids[20:])
+
+
+async def test_invalid_row_blocks_no_other_webhook(shop, caplog):
+    await shop.with_backlog()
+    await shop.drm.add(shop.receiver.webhook("bob"))
+    await shop.pause("bob")
+    ids = await shop.publish("bob", 20)
+    await shop.database.sql("update pydrm_backlogs set topic = '' where webhook = 'ann'")
+
+    await shop.drm.resume("ann", "bob")
+    await until(lambda: shop.receiver.ids("bob") == ids and logged(caplog, "postgres.cannot_move"))
+    await shop.database.sql("delete from pydrm_backlogs where webhook = 'ann'")
+    await shop.until_empty()
+
+    assert len(logged(caplog, "postgres.cannot_move")) == 1
+
+
+@pytest.mark.parametrize("fields", [{"ordered": True}, {"delivery": "at_most_once"}])
+async def test_ordered_and_at_most_once_webhooks_are_left_alone(shop, caplog, fields):
+    drm = await shop.start(shop.receiver.webhook("ann", **fields))
+    await shop.pause("ann")
+    await asyncio.gather(*(drm.publish("ann", number) for number in range(20)))
+
+    await until(lambda: drm.resource(ID)["detail"].endswith("at_most_once: ann"))
+
+    assert (await shop.rows(), len(logged(caplog, "postgres.not_offloaded"))) == (0, 1)
+
+
+async def test_it_waits_for_the_protocol_and_says_so(shop, monkeypatch, caplog):
+    async def unsupported(*arguments, **options):
+        raise ClusterRefused("too old", reason="unsupported")
+
+    monkeypatch.setattr(backlog_table, "_UPGRADE_POLL_S", 0.02)
+    with monkeypatch.context() as older:
+        older.setattr("pydrm.manager.api.webhooks.Webhooks.offload", unsupported)
+        drm = await shop.start(shop.receiver.webhook("ann"))
+        assert "pydrm upgrade finish" in drm.resource(ID)["detail"]
+
+    shop.assert_received(await outage(shop))
+    assert len(logged(caplog, "postgres.offload_failing")) == len(logged(caplog, "postgres.offload_works")) == 1
