@@ -1,0 +1,1 @@
+"""A long outage of one receiver, with `BacklogTable`; see `__main__`."""
