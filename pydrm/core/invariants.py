@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from pydrm.core.decide import kept_checkpoints
+from pydrm.core.decide.configured import kept_definition
 from pydrm.core.decide.event_store import is_subscribed
 from pydrm.core.decide.placement.candidates import accepts
 from pydrm.core.decide.placement.placement import unfinished
@@ -50,6 +51,7 @@ def check(state: State) -> list[str]:
         *_watermarks_are_of_incarnations(state),
         *_check_kept(state),
         *_check_failing(state),
+        *_check_marks(state),
         *_check_waiting_messages(state),
     ]
 
@@ -362,6 +364,20 @@ def _check_waiting_messages(state: State) -> Iterator[str]:
     for assignment in state.assignments.values():
         if any(holder.has_waiting_messages for holder in assignment.holders()):
             yield f"{assignment.resource} has waiting messages before protocol 10"
+
+
+def _check_marks(state: State) -> Iterator[str]:
+    has_marks = protocol_active(state.settings, Since.TAKEOVER)
+    for record in state.records.values():
+        id = record.definition.id
+        if (kept := kept_definition(state, id)) is None or not (kept.deleted or kept.misdirected):
+            continue
+        if not has_marks:
+            yield f"{id} is marked before protocol 10"
+        if kept.deleted and kept.source:
+            yield f"{id} is marked as deleted, but belongs to {kept.source}"
+        if kept.misdirected and (record.suspension is None or record.suspension.cause is not SuspensionCause.PAUSED):
+            yield f"{id} is misdirected, but not paused"
 
 
 def _check_kept(state: State) -> Iterator[str]:

@@ -22,7 +22,7 @@ from pydrm.agent.handles.run import AtRelease, run_app
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import ConfigurationError
 from pydrm.handlers.blocking.calls import BlockingCalls
-from pydrm.handlers.fields.reader import FieldReader
+from pydrm.handlers.fields.reader import FieldReader, table
 from pydrm.sources.fetching import Api, FetchedList, Fetcher, unusable
 from pydrm.sources.options import SourceOptions
 from pydrm.sources.plugin import POLL_S, listed
@@ -55,9 +55,10 @@ class FunctionOrigin:
     def check(self, resource: Resource) -> SourceOptions:
         read = FieldReader(resource)
         options = SourceOptions.read(read, poll_s=POLL_S)
+        # While a deploy replaces a class by a function, the cluster still has the class's definition.
+        read.field("config", table)
         read.reject_unknown()
-        has_own_guard = "max_shrink" in resource.fields or "allow_empty" in resource.fields
-        return attrs.evolve(options, is_function=True, unguarded_removals=0 if has_own_guard else FEW_REMOVALS)
+        return attrs.evolve(options.sparing(FEW_REMOVALS, resource), is_function=True)
 
     def fetcher(self, hold: Hold) -> Fetcher:
         return _FunctionFetcher(self._function, hold, self._clock)

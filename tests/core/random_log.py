@@ -79,6 +79,8 @@ from pydrm.core.commands.resources import (
     AddResources,
     EndQuarantine,
     ForceRelease,
+    MarkDeleted,
+    MarkMisdirected,
     Move,
     PauseResources,
     Place,
@@ -86,6 +88,8 @@ from pydrm.core.commands.resources import (
     RemoveResources,
     ResumeResources,
     SetCheckpoint,
+    TakeOver,
+    WantedResource,
 )
 from pydrm.core.commands.settings import (
     AddVoter,
@@ -212,6 +216,9 @@ class RandomLog:
                 (4, self._set_checkpoint),
                 (4, self._add_configured),
                 (3, self._remove_configured),
+                (3, self._mark_deleted),
+                (3, self._take_over),
+                (2, self._mark_misdirected),
                 (2, lambda: replace(self._set_budget(), if_absent=True)),
                 (3, lambda: ApplyBudget(self._config(), self._set_budget())),
                 (2, self._add_newer),
@@ -329,6 +336,18 @@ class RandomLog:
 
     def _remove_configured(self) -> Command:
         return RemoveConfigured(self._config(), tuple(self.random.sample(IDS, 10)))
+
+    def _mark_deleted(self) -> Command:
+        return MarkDeleted(self._config(), (*self.random.sample(IDS, 10), *SOURCES), self.random.random() < 0.6)
+
+    def _take_over(self) -> Command:
+        ids = self.random.choices([*IDS, *LISTED], k=10)
+        wanted = tuple(WantedResource(id, self.random.choice(["websocket", "webhook"]), ()) for id in ids)
+        return TakeOver(self._source() or HandleRef(SOURCES[0], 0, 0), wanted)
+
+    def _mark_misdirected(self) -> Command:
+        ids = tuple(self.random.choices([*IDS, *LISTED], k=10))
+        return MarkMisdirected(self._source() or HandleRef(SOURCES[0], 0, 0), ids)
 
     def _config(self) -> str:
         return self.random.choice(["new"] * 9 + ["old"])

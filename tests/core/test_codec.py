@@ -85,6 +85,8 @@ from pydrm.core.commands.resources import (
     AddResources,
     EndQuarantine,
     ForceRelease,
+    MarkDeleted,
+    MarkMisdirected,
     Move,
     PauseResources,
     Place,
@@ -92,6 +94,8 @@ from pydrm.core.commands.resources import (
     RemoveResources,
     ResumeResources,
     SetCheckpoint,
+    TakeOver,
+    WantedResource,
 )
 from pydrm.core.commands.settings import (
     AddVoter,
@@ -156,6 +160,9 @@ COMMANDS: list[Command] = [
     AddResources((Definition("x", "custom", b"", group="g"),)),
     AddConfigured("digest", (Definition("x", "custom", b""),)),
     RemoveConfigured("digest", ("one",)),
+    MarkDeleted("digest", ("one",), True),
+    TakeOver(HandleRef("list", 0, 11), (WantedResource("one", "webhook", ("orders",)),)),
+    MarkMisdirected(HandleRef("list", 0, 11), ("one",)),
     RemoveResources(("one", "two")),
     RemoveResources(("one",), HandleRef("feed", 0, 11)),
     Release("a", 4, (HandleRef("one", 0, 11), HandleRef("two", 1, 12, b"last", True, 173))),
@@ -269,6 +276,9 @@ NUMBERS = {
     SetCheckpoint: 56,
     AddConfigured: 57,
     RemoveConfigured: 58,
+    MarkDeleted: 110,
+    TakeOver: 111,
+    MarkMisdirected: 112,
 }
 
 STATUS = ReplicaStatus("orders", "a", "replica-a", "voter", "a:7000", voters=(Voter("a", "replica-a"),), log_end=(2, 9))

@@ -35,12 +35,23 @@ from pydrm.core.commands.handles import (
 )
 from pydrm.core.commands.nodes import Assess, Describe, Drain, Expire, ForgetNode, Renew, Resign
 from pydrm.core.commands.request import Command
-from pydrm.core.commands.resources import AddResources, ForceRelease, Move, RemoveResources
+from pydrm.core.commands.resources import (
+    AddResources,
+    ForceRelease,
+    MarkDeleted,
+    MarkMisdirected,
+    Move,
+    RemoveResources,
+    TakeOver,
+    WantedResource,
+)
 from pydrm.core.commands.settings import AddVoter
 from pydrm.core.state.records.assignments import Condition, Holder
 from pydrm.core.state.records.definitions import SOURCE_PREFIX, Definition
 from tests.core.build import LEASE_TTL_MS, define
 from tests.core.timed_cluster import timed_cluster
+
+KINDS = (f"{SOURCE_PREFIX}list", "websocket")
 
 
 class Scenario:
@@ -75,6 +86,11 @@ class Scenario:
     def has_effect(self, command: type[Command], holder: Holder) -> bool:
         if command is Postpone:  # it needs a move that has begun
             self.machine.drain("a")
+        if command is TakeOver:  # it needs a deleted entry
+            self.machine.do(AddResources((define("deleted"),), if_absent=True))
+            for node in "ab":
+                self.machine.do(Describe(node, self.machine.incarnation(node), KINDS, config="new"))
+            self.machine.do(MarkDeleted("new", ("deleted",), True))
         return bool(self.machine.apply(SAMPLES[command](self, holder)).changes)
 
 
@@ -90,6 +106,8 @@ def ref(holder: Holder) -> tuple[str, int, int]:
 SAMPLES: dict[type[Command], Callable[[Scenario, Holder], Command]] = {
     AddResources: lambda s, h: AddResources((define("new"),), source=HandleRef(*ref(h))),
     RemoveResources: lambda s, h: RemoveResources(("listed",), source=HandleRef(*ref(h))),
+    TakeOver: lambda s, h: TakeOver(HandleRef(*ref(h)), (WantedResource("deleted", "websocket", ()),)),
+    MarkMisdirected: lambda s, h: MarkMisdirected(HandleRef(*ref(h)), ("listed",)),
     Release: lambda s, h: Release(*by(h), (HandleRef(*ref(h), b"last"),)),
     Postpone: lambda s, h: Postpone(*by(h), (HandleRef(*ref(h)),)),
     Report: lambda s, h: Report(*by(h), (HandleReport(*ref(h), Condition.RETRYING, "refused"),)),

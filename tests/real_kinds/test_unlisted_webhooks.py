@@ -7,7 +7,8 @@ from aiohttp import web
 
 from pydrm import HttpSource, Webhook
 from pydrm.core.commands.resources import AddResources, PauseResources, ResumeResources
-from pydrm.sources.unlisted import UNLISTED, UNLISTED_S
+from pydrm.core.state.records.definitions import UNLISTED
+from pydrm.sources.unlisted import UNLISTED_S
 from tests.real_kinds.cluster import with_cluster
 
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from pydrm import Resource
+from pydrm import Resource, Websocket
 from pydrm.testing.conformance import check_source
 from pydrm.testing.ports import Ports
 
@@ -205,6 +205,25 @@ def test_nonconforming_plugin_is_detected(
 
     with pytest.raises(AssertionError, match=broken):
         asyncio.run(check(plugin))
+
+
+def test_conforming_function_passes() -> None:
+    database = Database()
+
+    async def on_trade(message): ...
+
+    async def customers():
+        if not database.works:
+            raise ConnectionError("the database is away")
+        for id in database.ids():
+            yield Websocket(id, url="wss://example.com/{id}?key={env:KEY}", on_message=on_trade, on_connect=on_trade)
+
+    asyncio.run(check_source(customers, database))
+
+
+def test_class_needs_its_definition() -> None:
+    with pytest.raises(TypeError, match="a class, a Resource and the counterpart"):
+        asyncio.run(check_source(Customers, Database()))
 
 
 def test_unknown_source_kind_is_named() -> None:

@@ -3,10 +3,11 @@
 import asyncio
 import functools
 import threading
+import uuid
 
 import pytest
 
-from pydrm import ClusterRefused, ConfigurationError, InvalidResource, Resource
+from pydrm import ClusterRefused, ConfigurationError, HttpPoll, InvalidResource, Resource
 from tests.sources.build import entry, ids, manager, run_scenario
 
 
@@ -164,5 +165,42 @@ def test_running_node_rejects_new_and_unregistered_functions():
                 drm.source("late")(nothing)
             with pytest.raises(ConfigurationError, match="is not registered"):
                 await drm.refresh(nothing)
+
+    run_scenario(scenario)
+
+
+@pytest.mark.parametrize(
+    "bad", [{"id": "cat\n"}, {"id": None}, {"id": uuid.UUID(int=1)}, {"values": {"site": uuid.UUID(int=1)}}], ids=str
+)
+def test_row_that_a_typed_class_rejects_does_not_stop_the_deletion_of_another(bad):
+    async def scenario():
+        drm, rows = manager(), ["ann", "bob"]
+
+        @drm.source("accounts")
+        def accounts():
+            yield HttpPoll(**{"id": "cat", "url": "http://127.0.0.1:1/", "interval": 60, **bad})
+            yield from yielding(rows)
+
+        async with drm:
+            await drm.refresh(accounts)
+            rows.remove("bob")
+            result = await drm.refresh(accounts)
+
+            assert (ids(drm), list(result.skipped)) == (["ann"], [str(bad.get("id", "cat"))])
+
+    run_scenario(scenario)
+
+
+def test_newest_rejection_is_reported_although_many_are_older():
+    async def scenario():
+        drm, rows = manager(), [*(idle(f"bad{number}", color=1) for number in range(30)), idle("ann")]
+        drm.source("accounts")(rows.copy)
+
+        async with drm:
+            await drm.refresh("accounts")
+            rows[-1] = idle("ann", color=1)
+            for _ in range(2):
+                result = await drm.refresh("accounts")
+                assert (next(iter(result.skipped)), len(result.skipped)) == ("ann", 20)
 
     run_scenario(scenario)

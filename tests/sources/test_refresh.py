@@ -341,7 +341,12 @@ def test_refresh_works_through_the_client_and_the_cli(capsys: pytest.CaptureFixt
             assert await pydrm() == 5
             assert "to confirm them: pydrm refresh feed --force" in capsys.readouterr().err
             assert await pydrm("--force", "--json") == 0
-            assert json.loads(capsys.readouterr().out) == {"refreshed": "feed", "withheld": 0, "detail": ""}
+            assert json.loads(capsys.readouterr().out) == {
+                "refreshed": "feed",
+                "withheld": 0,
+                "detail": "",
+                "skipped": {},
+            }
             assert ids(drm) == []
 
     run_scenario(run)

@@ -16,6 +16,8 @@ def check_retry(state: State, id: str) -> None:
     definition = kept_definition(state, id)
     if definition is None or not definition.topics or is_unlisted(state, id):
         raise ClusterRefused(f"there is no webhook {id!r}", reason="not-found")
+    if definition.misdirected:
+        raise ClusterRefused(f"the webhook {id!r} stays paused, because its new URL was rejected", reason="not-held")
     if is_paused(state, id) and not state.records[id].is_self_paused:
         message = f"the webhook {id!r} was paused by the app or an operator, who must resume it"
         raise ClusterRefused(message, reason="not-held")

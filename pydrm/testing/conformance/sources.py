@@ -2,7 +2,7 @@
 Conformance tests that every source must pass, run against the real server that provides its list.
 
     async def test_my_source():
-        await check_source(Customers, Resource("feed", kind="source.customers", poll=0.05), database)
+        await check_source(customers, database)
 
 The result is based on the resources that the source creates, not on what it reports. The tests disable the
 mass-deletion guard, to catch a source that mistakes a failure for an empty list. In a real cluster, `max_shrink`
@@ -14,16 +14,18 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Callable, Collection, Iterable
-from typing import Any, Protocol
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Any, Protocol, overload
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.kind import Kinds
 from pydrm.core.state.records.assignments import Condition, Phase
 from pydrm.core.state.records.definitions import SOURCE_PREFIX
 from pydrm.core.state.records.resource import Resource
+from pydrm.kinds.functions import Function, Functions
 from pydrm.manager.definitions import DefinitionBuilder
-from pydrm.sources.registry import Sources
+from pydrm.sources.function import SourceFunction
+from pydrm.sources.registry import Sources, is_function
 from pydrm.system.clock import SystemClock
 from pydrm.system.log import event
 from pydrm.testing.conformance.checked import Checked, Counterpart
@@ -36,6 +38,9 @@ logger = logging.getLogger(__name__)
 
 # How long to wait before concluding that nothing happens. The source fetches several times in this period.
 QUIET_S = 0.5
+
+# The definition under which a function is tested. Whether it may use secrets is the app's choice.
+_OF_FUNCTION = Resource("checked", kind=f"{SOURCE_PREFIX}checked", poll=0.05, allow_secrets=True)
 
 
 class ListCounterpart(Counterpart, Protocol):
@@ -52,16 +57,31 @@ class ListCounterpart(Counterpart, Protocol):
         """Add an entry to the list, and remove one."""
 
 
+@overload
+async def check_source(
+    function: SourceFunction, counterpart: ListCounterpart, /, *, close_timeout_s: float = ...
+) -> None: ...
+@overload
 async def check_source(
     plugin: Callable[[], Any] | None,
     resource: Resource,
     counterpart: ListCounterpart,
     *,
+    refused: Iterable[tuple[Resource, str]] = ...,
+    close_timeout_s: float = ...,
+) -> None: ...
+async def check_source(
+    plugin: Callable[[], Any] | None,
+    resource: Resource | ListCounterpart,
+    counterpart: ListCounterpart | None = None,
+    *,
     refused: Iterable[tuple[Resource, str]] = (),
     close_timeout_s: float = 5.0,
 ) -> None:
     """
-    Run all tests on *plugin* with the definition *resource*. The tests start and stop *counterpart*.
+    Run all tests on a source's function: `check_source(function, counterpart)`. They start and stop *counterpart*.
+
+    A class also needs its definition: `check_source(plugin, resource, counterpart)`.
 
     Args:
         plugin: A class that `ResourceManager.source` accepts, or None if the kind of *resource* is built in or comes
@@ -72,7 +92,13 @@ async def check_source(
 
     Raises:
         AssertionError: A test failed; the message describes the failure.
+        TypeError: A class lacks its definition, or *counterpart* is missing.
     """
+    if is_function(plugin) and counterpart is None and not isinstance(resource, Resource):
+        counterpart = resource
+        resource = _OF_FUNCTION
+    if not isinstance(resource, Resource) or counterpart is None:
+        raise TypeError("check_source takes a function and its counterpart, or a class, a Resource and the counterpart")
     fields: dict[str, Any] = {**resource.fields, "max_shrink": 1, "allow_empty": True}
     unguarded = Resource(resource.id, kind=resource.kind, **fields)
 
@@ -113,15 +139,20 @@ class _CheckedSource(Checked):
         close_timeout_s: float,
     ) -> None:
         kinds, entries = Kinds(lambda name: None), Kinds(lambda name: _AnyKind())
+        builder = DefinitionBuilder(entries)
+        builder.functions = _AnyFunctions()
         sources = Sources(
             kinds,
-            DefinitionBuilder(entries),
+            builder,
             lambda: self._require_cluster(),
             clock=SystemClock(),
             random=random.Random(7),
         )
-        if plugin is not None:
-            sources.register(resource.kind.removeprefix(SOURCE_PREFIX), plugin)
+        name = resource.kind.removeprefix(SOURCE_PREFIX)
+        if plugin is not None and is_function(plugin):
+            sources.register_function(name, plugin, {})
+        elif plugin is not None:
+            sources.register(name, plugin)
         kind = kinds.get(resource.kind)
         assert kind is not None, f"there is no source of the kind {resource.kind!r}"
         super().__init__(kind, resource, counterpart, close_timeout_s)
@@ -158,6 +189,13 @@ class _AnyKind:
 
     async def run(self, hold: Hold) -> None:
         raise AssertionError("a source's resources must not be opened in these tests")
+
+
+class _AnyFunctions(Functions):
+    """Accepts the callbacks and hooks of all list entries, which are registered with the application's manager."""
+
+    def check(self, id: str, fields: Mapping[str, object], functions: Mapping[str, Function]) -> None:
+        pass
 
 
 async def _follows_the_list(checked: _CheckedSource) -> None:
