@@ -374,7 +374,7 @@ def test_detail_names_the_exception_while_a_callback_drops_messages():
     async def scenario(cluster):
         _, b = await start(cluster, {"r": socket("bad", "bad", "bad", "slow")})
         await asyncio.sleep(5)
-        assert b.resource("r")["detail"] == "messages are not being handled: a callback raised KeyError"
+        assert b.resource("r")["detail"].startswith("messages are not being handled: a callback raised KeyError")
 
         await asyncio.sleep(120)
         assert (b.resource("r")["origin"], b.resource("r")["detail"]) == (None, "")

@@ -5,7 +5,7 @@ What a planned close waits for before it cancels the handler, and until when. A 
     1. `before_close` runs                             `before_close_at`            5 s
     2. a feed that is behind works as usual            `backlog_at`                 the same 5 s
     3. no new work starts; hooks and senders finish    `work_at`                    20 s
-    4. queued messages are delivered                   `Deadlines.queue_at`         1 s more, from step 3's start
+    4. queued and buffered messages are called         `Deadlines.queue_at`         1 s more, from step 3's start
     5. the last callback finishes                      its start + `callback_s`     1.8 s more
     6. the handler is cancelled, and closes            what `finish_work` returns   the rest of 2 s
 
@@ -15,6 +15,7 @@ whose handler hangs would keep its successor waiting for all of `drain_timeout`.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 
 import attrs
@@ -107,7 +108,7 @@ async def finish_work(hold: Hold, deadlines: Deadlines, ending: Ending, show: Ca
     if ending is Ending.OVERLAP:
         await running.feed.wait_for_pause(now + queue_s)
     if ending is not Ending.SUSPENSION:
-        running.feed.drain(now + queue_s, overlaps=ending is Ending.OVERLAP)
+        running.drain(now + queue_s, overlaps=ending is Ending.OVERLAP)
 
     await _finish_hooks(hold, deadlines, show)
     running.stop_messages()
@@ -118,11 +119,11 @@ async def _work_off(hold: Hold, deadlines: Deadlines, ending: Ending) -> None:
     """Take step 2. A feed is behind if its unsaved messages take longer than step 4 would give them."""
     running, clock = hold._calls, hold._clock
     # A close ends the retries, and with them the queue. So they get their turn now, also before an overlap ends.
-    is_blocked = running.is_retrying and bool(running.unsaved)
+    is_blocked = (running.is_retrying or running.buffer.waiting > 0) and bool(running.unsaved)
     needs_time = ending is Ending.HANDOFF or is_blocked
     if not needs_time or clock.now() >= deadlines.backlog_at:
         return
-    if is_blocked:
+    if running.is_retrying and is_blocked:
         hold._attempts.early.request()
     has_hung = running.is_running and clock.now() - running.callback_began_at >= running.patience_s
     if has_hung:
@@ -133,8 +134,10 @@ async def _work_off(hold: Hold, deadlines: Deadlines, ending: Ending) -> None:
         return not left or left.start >= waiting.stop
 
     at_first = 0
+    loop = asyncio.get_running_loop()
+    ends_at = loop.time() + deadlines.backlog_at - clock.now()
     with running.working_off():
-        while running.unsaved and (left_s := deadlines.backlog_at - clock.now()) > 0:
+        while running.unsaved and (left_s := ends_at - loop.time()) > 0:
             running.feed.read_ahead()
             waiting = running.unsaved
             at_first = at_first or len(waiting)
@@ -158,21 +161,22 @@ async def _finish_hooks(hold: Hold, deadlines: Deadlines, show: Callable[[str], 
 async def _finish_callbacks(hold: Hold, deadlines: Deadlines, queue_s: float) -> float:
     """Wait for the end of step 4, which takes at most *queue_s*, and take step 5. Return the seconds for step 6."""
     running, clock = hold._calls, hold._clock
-    if not running.is_calling and not running.is_draining:
+    if not running.is_calling and not running.has_more:
         return deadlines.close_s
 
     # The running callback has returned once the queue's next one begins. A poll has no queue, and all callbacks for its
     # response share the timeout.
     began_at = clock.now()
+    has_queue = running.feed.HAS_QUEUE or running.buffer.waiting > 0
     has_returned = await running.until(
-        lambda: not running.is_calling or (running.feed.HAS_QUEUE and running.callback_began_at > began_at),
-        max(deadlines.callback_s, queue_s) if running.is_draining else deadlines.callback_s,
+        lambda: not running.is_calling or (has_queue and running.callback_began_at > began_at),
+        max(deadlines.callback_s, queue_s) if running.has_more else deadlines.callback_s,
     )
     left_s = deadlines.close_s - min(clock.now() - began_at, deadlines.callback_s)
 
     # The queue's last callback gets as long as the first, from its own start.
     if has_returned:
-        await running.until(lambda: not running.is_draining, queue_s)
+        await running.until(lambda: not running.has_more, queue_s)
         last_at = running.callback_began_at + deadlines.callback_s
         has_returned = await running.until(lambda: not running.is_running, last_at - clock.now())
     if not has_returned:

@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Sequence
 from concurrent.futures import Future
+from math import inf
 from typing import Any, ClassVar
 
 from pydrm.agent.handles.replay import Replay
@@ -42,16 +43,6 @@ class Feed:
         return self.replay.waits
 
     @property
-    def is_open(self) -> bool:
-        """False if its connection is known to be closed."""
-        return True
-
-    @property
-    def is_filling_up(self) -> bool:
-        """Whether reading has paused, or its queue may soon overflow."""
-        return False
-
-    @property
     def unsaved(self) -> range:
         """The consecutive numbers of the messages that a close might lose, including the current one."""
         return range(0)
@@ -62,6 +53,14 @@ class Feed:
     def waiting(self) -> int | None:
         """How many messages wait for a call, including one that is being retried; None if it cannot tell."""
         return None
+
+    @property
+    def waiting_max(self) -> float:
+        """How many messages may wait, if the app prefers newer ones to more. Otherwise infinite."""
+        return inf
+
+    def limit_read_ahead(self, size: int) -> None:
+        """Stop reading if the queued messages take more than *size* bytes, until they are delivered."""
 
     def read_ahead(self) -> None:
         """Parse data that has arrived, so that `waiting` includes it. This may take milliseconds."""
@@ -77,9 +76,6 @@ class Feed:
     async def catch_up(self) -> bool:
         """Wait until the queued messages are delivered. Return False if the callback is stuck on one."""
         return True
-
-    def report_gap(self) -> None:
-        """Log, once, that the connection has closed and a retry delays the next one, if that is so."""
 
     def limit_retries(self, is_limited: bool = True) -> None:
         """Retry the current message only once more if the connection is lost, or withdraw that."""

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import enum
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from math import inf
 from typing import Any
 
 import msgspec
 
+from pydrm.agent.handles.buffered import NO_BUFFER, BufferedMessages, Repeat
 from pydrm.agent.handles.feed import NO_FEED, Feed
 from pydrm.errors import Fenced
 from pydrm.system.clock import Clock
@@ -49,9 +51,13 @@ class RunningWork(msgspec.Struct, gc=False):
     Attributes:
         patience_s: How long a reconnect waits for a call. After that, the call counts as hung.
         feed: The messages of the current run.
+        buffer: The messages of a live feed that wait in memory. They outlive the run.
+        repeat: Set while the running callback has a message that has failed or is buffered.
+        blamed_errors: The kinds of error that only some messages have caused.
+        is_released: Whether the hold is ending, and the buffer with it.
         callback_task: The task in which a message callback is running, or None. They run one at a time.
         callback_began_at, callback_ended_at: When a callback last began, and last ended.
-        is_retrying: Whether a callback has failed, and its message is being retried.
+        is_retrying: Whether a callback has failed, and its message is being retried in place.
         is_working_off: Whether a close is letting a feed that is behind work as usual.
         lost_messages: How many messages were dropped with the connections of this hold.
         defers_sends: Whether `drm.send` has to wait for the next connection.
@@ -61,6 +67,10 @@ class RunningWork(msgspec.Struct, gc=False):
     clock: Clock
     patience_s: float = 20.0
     feed: Feed = NO_FEED
+    buffer: BufferedMessages = NO_BUFFER
+    repeat: Repeat | None = None
+    blamed_errors: frozenset[Hashable] = frozenset()
+    is_released: bool = False
     callback_task: asyncio.Task[Any] | None = None
     callback_began_at: float = 0.0
     callback_ended_at: float = 0.0
@@ -70,6 +80,7 @@ class RunningWork(msgspec.Struct, gc=False):
     defers_sends: bool = False
     turn_waits: int = 0
     _admits: _Admits = _Admits.EVERYTHING
+    _buffer_drains_until: float = -inf
     # When the running hook or method of a source began.
     _hook_began_at: float | None = None
     # The number of calls that have a thread or wait for one.
@@ -110,8 +121,18 @@ class RunningWork(msgspec.Struct, gc=False):
 
     @property
     def unsaved(self) -> range:
-        """The consecutive numbers of the messages that a close might lose."""
-        return self.feed.unsaved
+        """The consecutive numbers of the messages that a close might lose. The feed's follow the buffered ones."""
+        queued = self.feed.unsaved
+        return range(queued.start - self.buffer.waiting, queued.stop) if self.is_released else queued
+
+    @property
+    def may_call_buffered(self) -> bool:
+        return not self.stops_messages or self.clock.now() < self._buffer_drains_until
+
+    @property
+    def has_more(self) -> bool:
+        """Whether another message of the feed or the buffer is to be delivered despite `stops_messages`."""
+        return self.is_draining or (self.buffer.is_busy and self.may_call_buffered)
 
     @property
     def async_call_began_at(self) -> float | None:
@@ -128,7 +149,7 @@ class RunningWork(msgspec.Struct, gc=False):
     @property
     def is_urgent(self) -> bool:
         """Whether a release is waiting for messages of this hold, so that they go ahead of other resources'."""
-        return self.is_closing and (self.feed.is_draining or not self.feed.HAS_QUEUE)
+        return self.is_closing and (self.feed.is_draining or self.buffer.waiting > 0 or not self.feed.HAS_QUEUE)
 
     @contextmanager
     def awaiting_turn(self, future: asyncio.Future[None]) -> Iterator[None]:
@@ -151,16 +172,18 @@ class RunningWork(msgspec.Struct, gc=False):
         if self.callback_task is not None and self.callback_task.cancel("it has hung, and reconnect was called"):
             self.callback_task.uncancel()
 
-    def begin(self, now: float) -> int:
+    def begin(self, now: float, repeat: Repeat | None = None) -> int:
         """Record that a callback begins in the current task, and return the task's `cancelling` count."""
         task = self.callback_task = asyncio.current_task()
         assert task is not None
         self.callback_began_at = now
+        self.repeat = repeat
         return task.cancelling()
 
     def end(self, now: float) -> None:
         """Record that the callback has returned. `until` resumes only after the caller's next `await`."""
-        self.callback_task, self.callback_ended_at = None, now
+        self.callback_task = self.repeat = None
+        self.callback_ended_at = now
         if self._returned is not None:
             self.notify()
 
@@ -192,6 +215,28 @@ class RunningWork(msgspec.Struct, gc=False):
     def feed_closes(self) -> None:
         self.feed = NO_FEED
         self.notify()
+
+    def buffer_opens(self, buffer: BufferedMessages) -> None:
+        self.buffer = buffer
+
+    def buffer_closes(self, buffer: BufferedMessages) -> None:
+        if self.buffer is buffer:
+            self.buffer = NO_BUFFER
+            self.notify()
+
+    def blame(self, kind: Hashable) -> None:
+        """Record that errors of *kind* have cost a message, although a later one has worked."""
+        self.blamed_errors |= {kind}
+
+    def release_begins(self) -> None:
+        self.is_released = True
+        self.buffer.hurry()
+
+    def drain(self, deadline: float, *, overlaps: bool) -> None:
+        """Let the callbacks of unsaved messages start until *deadline*, despite `stop_messages`."""
+        self.feed.drain(deadline, overlaps=overlaps)
+        if self.is_released:
+            self._buffer_drains_until = deadline
 
     def messages_lost(self, count: int) -> None:
         """Record that a connection was closed with messages that nobody will get again."""

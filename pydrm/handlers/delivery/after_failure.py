@@ -1,7 +1,12 @@
 """
 `next_step`: decides what follows when a message callback has raised an exception. Pure.
 
-`calling` collects the facts and takes the step. Decision 0018 has the reasons.
+    the feed                        Permanent    an error that blames the data    any other error
+    can resume at the message       skip         retry in place                   retry in place
+    is live                         skip         drop                             buffer; see `live_feeds`
+    is live, on_error="retry"       skip         buffer, and never drop           buffer, and never drop
+
+`Invocation` collects the facts, and `MessageCall` or `RetryBuffer` takes the step. Decision 0018 has the reasons.
 """
 
 from __future__ import annotations
@@ -21,9 +26,11 @@ class Next(enum.Enum):
         SPLIT: Call it again at once with the first half of its batch, to find the bad message.
         SKIP: The message counts as done, so the checkpoint passes it.
         REQUEST_AGAIN: The message cannot be skipped, so its poll fails.
+        DROP_BAD: Drop the message, because a retry would fail in the same way.
         DROP_UNANSWERED: Drop the message, because its reply needs a connection that is lost.
         RECONNECT: Replace the lost connection, and so get the message again.
         END_RETRIES: The same, because the application has called `reconnect`.
+        BUFFER: Keep it in the `RetryBuffer`. The feed reads on meanwhile.
         RETRY: Call it again after a delay. The feed waits meanwhile.
     """
 
@@ -31,9 +38,11 @@ class Next(enum.Enum):
     SPLIT = enum.auto()
     SKIP = enum.auto()
     REQUEST_AGAIN = enum.auto()
+    DROP_BAD = enum.auto()
     DROP_UNANSWERED = enum.auto()
     RECONNECT = enum.auto()
     END_RETRIES = enum.auto()
+    BUFFER = enum.auto()
     RETRY = enum.auto()
 
 
@@ -50,6 +59,7 @@ class Facts:
         is_batch: Whether the callback takes a list.
         is_alone: Whether the call had only one message.
         is_permanent: Whether it has raised `Permanent`.
+        blames_data: Whether its error says that the message is bad.
         can_skip: False for a poll's `next_request`, whose result is needed.
         has_lost_send: Whether the error results from a send on a lost connection.
         can_reconnect: Whether the kind has a connection to replace.
@@ -63,6 +73,7 @@ class Facts:
     is_batch: bool = False
     is_alone: bool = True
     is_permanent: bool = False
+    blames_data: bool = False
     can_skip: bool = True
     has_lost_send: bool = False
     can_reconnect: bool = True
@@ -73,18 +84,36 @@ def next_step(facts: Facts) -> Next:
     if facts.on_error == "skip":
         return Next.GIVE_UP
 
-    if facts.is_permanent and not facts.is_alone:
+    # No retry can send on a lost connection. On a live feed, a reconnect wouldn't bring the message back, and would
+    # cost the queue. But a custom handler may need one to notice the loss, so it can choose that.
+    is_sent_again = facts.is_kept or not facts.replay.loses
+    prefers_restart = facts.is_custom_kind and facts.on_error == "retry"
+    is_unanswered = facts.has_lost_send and not (is_sent_again or prefers_restart)
+
+    # A position never passes a failed message unless the app says so, because a stall can be undone.
+    is_bad = facts.blames_data and facts.on_error is None and not facts.is_kept
+
+    if (facts.is_permanent or is_unanswered or is_bad) and not facts.is_alone:
         return Next.SPLIT
     if facts.is_permanent:
         return Next.SKIP if facts.can_skip else Next.REQUEST_AGAIN
-
-    # No retry can send on a lost connection, because that is only replaced after this call. But on a live feed, a
-    # reconnect would cost the queue. A custom handler may need one to notice the loss, so it can choose that.
-    is_sent_again = facts.is_kept or not facts.replay.loses
-    prefers_restart = facts.is_custom_kind and facts.on_error == "retry"
-    if facts.has_lost_send and not (facts.is_batch or is_sent_again or prefers_restart):
+    if is_unanswered:
         return Next.DROP_UNANSWERED
+    if is_bad:
+        return Next.DROP_BAD
     if facts.has_lost_send and facts.can_reconnect:
         return Next.RECONNECT
-
+    if belongs_in_buffer(facts):
+        return Next.BUFFER
     return Next.END_RETRIES if facts.is_last else Next.RETRY
+
+
+def belongs_in_buffer(facts: Facts) -> bool:
+    """Return whether a message waits in memory instead of in place. No fact about its failure matters."""
+    if facts.on_error == "skip" or facts.is_kept:
+        return False
+    # The app has asked for no message to be given up. If there may be a position, a wait in place is safer for that.
+    if facts.on_error == "retry":
+        return facts.replay is Replay.LIVE
+    # Behind a heartbeat, a batch may have messages with positions.
+    return not (facts.is_batch and facts.replay.waits)

@@ -50,7 +50,6 @@ class Batch[T, M: Message]:
         self.last_positions: list[Json] = []
         self._callback = callback
         self._position_path = position_path
-        # The most messages that the next call gets.
         self._size = callback.size_max
         # How many items of `messages` the latest call covered, including each None between its messages.
         self._called = 0
@@ -59,6 +58,27 @@ class Batch[T, M: Message]:
     def room(self) -> int:
         """How many more items `data` may take."""
         return self._size - len(self.data)
+
+    @property
+    def size(self) -> int:
+        """The most messages that the next call gets."""
+        return self._size
+
+    def empty_copy(self) -> Batch[T, M]:
+        """Return a batch for the `RetryBuffer`, which goes on with the current size."""
+        copy = Batch[T, M](self._callback, None)
+        copy._size = self._size
+        return copy
+
+    def replace(self, items: list[tuple[T, M]]) -> None:
+        """Make *items* its content, as if they were those of the latest call."""
+        self.data = [data for data, _ in items]
+        self.messages = [message for _, message in items]
+        self._called = len(items)
+
+    def pending(self) -> list[tuple[T, M]]:
+        """Return all its messages, each with what it was decoded from."""
+        return [(data, message) for data, message in zip(self.data, self.messages, strict=True) if message is not None]
 
     def decode(self, message_of: Callable[[T], M | None]) -> int:
         """Fill `messages`, and return how many of them are for the callback."""

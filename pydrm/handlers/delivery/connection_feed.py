@@ -10,9 +10,6 @@ Event ids don't count as such a checkpoint, because many servers send them but n
 
 Without a checkpoint, the dropped messages are lost. They are counted, and logged in one record.
 
-A lost connection is only replaced after its messages, so retries prolong the gap. Nobody can count what a live feed
-misses meanwhile, so the beginning and the length of that gap are logged.
-
 With `overlap`, the next holder receives everything from the moment it connected, and this one owes the rest. If reading
 is behind, part of that is still in the socket or at the server. So reading continues until it has caught up. If it
 doesn't in time, the size of the loss is unknown, and the log says "at least".
@@ -51,7 +48,6 @@ class ConnectionFeed[T, M: Message](Consumer[T, M], Feed):
     __slots__ = (
         "_behind_check",
         "_deadline",
-        "_gap_noticed_at",
         "_has_resumed",
         "_last",
         "_limited_message",
@@ -74,7 +70,10 @@ class ConnectionFeed[T, M: Message](Consumer[T, M], Feed):
         # Set while an overlapping drain has not caught up with the server, also after its deadline.
         self._behind_check: asyncio.TimerHandle | None = None
         self._has_resumed = False
-        self._gap_noticed_at: float | None = None
+
+    @property
+    @abstractmethod
+    def is_open(self) -> bool: ...
 
     @property
     @abstractmethod
@@ -149,17 +148,6 @@ class ConnectionFeed[T, M: Message](Consumer[T, M], Feed):
         await running.until(lambda: not self._size, CATCH_UP_S)
         return not running.is_retrying
 
-    def report_gap(self) -> None:
-        # A release closes the connection itself, and reports its own losses.
-        if self.is_open or self._running.is_closing or self._gap_noticed_at is not None:
-            return
-        self._gap_noticed_at = self._running.clock.now()
-        self.LOGGER.warning(
-            "the connection has closed while a message is being retried, and is only replaced after its queue; there "
-            "is no checkpoint, so what the server sends until then is lost",
-            extra=event("message.lost", log_fields(self._hold)),
-        )
-
     def limit_retries(self, is_limited: bool = True) -> None:
         self._limited_message = self.finished if is_limited and self.is_delivering else None
 
@@ -170,12 +158,6 @@ class ConnectionFeed[T, M: Message](Consumer[T, M], Feed):
     def close_queue(self) -> None:
         """Count and log the messages that are lost, because nothing more is delivered."""
         self._running.feed_closes()
-        if self._gap_noticed_at is not None:
-            self.LOGGER.warning(
-                "the feed no longer waits for the queue of its closed connection, and has missed at least %.1f s",
-                self._running.clock.now() - self._gap_noticed_at,
-                extra=event("message.lost", log_fields(self._hold)),
-            )
         lost = self._size
         if self._overlaps:
             # The next holder has received the later ones.

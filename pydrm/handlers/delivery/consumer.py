@@ -23,9 +23,10 @@ from pydrm.core.state.records.resource import Json
 from pydrm.errors import Reconnect
 from pydrm.handlers.delivery.batches import Batch
 from pydrm.handlers.delivery.callbacks import Callback, Retried
-from pydrm.handlers.delivery.calling import CallbackFailed, MessageCall, RetriesEnded
+from pydrm.handlers.delivery.calling import Buffered, CallbackFailed, MessageCall
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.decoding import EmptyMessage, PositionFinder
+from pydrm.handlers.delivery.invocation import RetriesEnded
 from pydrm.handlers.fields.unused_position import warn_once
 from pydrm.system.log import event
 
@@ -42,7 +43,7 @@ class Consumer[T, M: Message](ABC):
     Attributes:
         PROPAGATED_ERRORS: The errors of a callback that end the connection; see `MessageCall`.
         UNUSABLE: The released name of the log event for a message that cannot be used.
-        finished: The number of messages that were delivered or skipped.
+        finished: The number of messages that were delivered, skipped or buffered.
         is_delivering: Whether a message or a batch is being delivered. It stays set if that is interrupted.
     """
 
@@ -99,7 +100,8 @@ class Consumer[T, M: Message](ABC):
             self._hold._calls.notify()
             self.finished += 1
             self.is_delivering = False
-            self._advance(data, None)
+            if not self._hold._calls.buffer.waiting:
+                self._advance(data, None)
             await self._share_loop()
             return
         path = self._position_path
@@ -109,7 +111,8 @@ class Consumer[T, M: Message](ABC):
         self.is_delivering = True
         try:
             await self._call_for(data, message).run()
-        except CallbackFailed:
+        except (CallbackFailed, Buffered) as error:
+            self._advance_later(error)
             self.finished += 1
             self.is_delivering = False
             return
@@ -164,6 +167,11 @@ class Consumer[T, M: Message](ABC):
             call.batch = batch
             try:
                 await call.run()
+            except (CallbackFailed, Buffered) as error:
+                self._advance_later(error)
+                self.is_delivering = False
+                self._count_finished(batch.remove(len(batch.data)) if isinstance(error, Buffered) else batch.remove(1))
+                continue
             except Reconnect as request:
                 raise self._reconnecting(request) from None
             self.is_delivering = False
@@ -193,6 +201,11 @@ class Consumer[T, M: Message](ABC):
 
     def _finish(self, done: list[tuple[T, M | None]]) -> None:
         """Account for the part of a batch that is *done*, and note the checkpoint after it."""
+        self._count_finished(done)
+        if not self._hold._calls.buffer.waiting:
+            self._advance_batch(done)
+
+    def _count_finished(self, done: list[tuple[T, M | None]]) -> None:
         for data, message in done:
             if message is None:
                 try:
@@ -200,7 +213,21 @@ class Consumer[T, M: Message](ABC):
                 except (ValueError, RecursionError) as error:
                     self._report_undecodable(error)
         self.finished += len(done)
-        self._advance_batch(done)
+
+    def _advance_later(self, error: CallbackFailed | Buffered) -> None:
+        """If *error* says that messages are buffered, note the checkpoint once each has been handled."""
+        if isinstance(error, Buffered):
+            for call in error.calls:
+                call.advance = self._advance_buffered
+
+    def _advance_buffered(self, data: T, message: M) -> None:
+        path, position = self._position_path, None
+        if path is not None:
+            with suppress(RecursionError):
+                position = path.of(self._decode_again(data))
+            if position is None:
+                position = path.of(message.data)  # the callback may have added one
+        self._advance(data, position)
 
     def _report_undecodable(self, error: Exception) -> None:
         if isinstance(error, EmptyMessage):

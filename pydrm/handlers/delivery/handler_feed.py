@@ -44,9 +44,9 @@ from pydrm.errors import Fenced, HandlerError, Permanent, Reconnect
 from pydrm.handlers.delivery.app_errors import for_handle
 from pydrm.handlers.delivery.call_queue import REDELIVERED_MAX, WAITING_MAX, CallQueue, HandlerMessage, calling_task
 from pydrm.handlers.delivery.callbacks import Callback, Callbacks, Retried
-from pydrm.handlers.delivery.calling import CallbackFailed, MessageCall
+from pydrm.handlers.delivery.calling import Buffered, CallbackFailed, MessageCall
 from pydrm.handlers.delivery.counters import Counts
-from pydrm.handlers.delivery.positions import has_position
+from pydrm.handlers.delivery.positions import is_position
 from pydrm.system.log import event, get_logger
 
 logger = get_logger(__name__)
@@ -132,11 +132,16 @@ class HandlerFeed(Feed):
 
     @property
     def replay(self) -> Replay:
-        return replay_of_handler(is_redelivered=not self._can_lose, has_position=has_position(self._hold))
+        hold = self._hold
+        return replay_of_handler(
+            is_redelivered=not self._can_lose,
+            has_position=is_position(hold._current_checkpoint()),
+            expects_position=hold._is_checkpoint_read or hold._has_own_position,
+        )
 
     def keeps(self, message: Message) -> bool:
         is_redelivered = self._current is not None and self._current.redelivered
-        return is_redelivered or self.replay.waits
+        return is_redelivered or self.replay is Replay.BY_HANDLER
 
     @property
     def error(self) -> Exception | None:
@@ -149,10 +154,6 @@ class HandlerFeed(Feed):
     @property
     def is_stopping(self) -> bool:
         return self._stopping.is_set()
-
-    @property
-    def is_filling_up(self) -> bool:
-        return self._waiting.is_filling_up
 
     @property
     def unsaved(self) -> range:
@@ -290,7 +291,7 @@ class HandlerFeed(Feed):
         return self._current is not None and _INSIDE.get() is self._current.is_handled
 
     async def _deliver(self, callback: Callback, data: Any, redelivered: bool, caller: object) -> None:
-        """Return once the message is handled or skipped. Otherwise raise CancelledError."""
+        """Return once the message is handled, skipped or buffered. Otherwise raise CancelledError."""
         if self._is_inside_callback and asyncio.current_task() is not self._task:
             # An eager task starts within the callback that creates it, even if that is about to return.
             await asyncio.sleep(0)
@@ -409,6 +410,8 @@ class HandlerFeed(Feed):
                 one.callback, one.message, self._counts, logger, let_through=(Reconnect,), continues=True
             ).run()
             attempts.worked(CALLBACK_SCOPES)
+        except Buffered:
+            pass
         except CallbackFailed as failed:
             if failed.attempt.raised is Permanent:
                 attempts.worked(CALLBACK_SCOPES)

@@ -5,9 +5,13 @@ from __future__ import annotations
 from pydrm.agent.handles.hold import Hold
 
 
+def is_position(checkpoint: object) -> bool:
+    """Return whether a feed can resume from *checkpoint*. Applications clear one by saving an empty value."""
+    return checkpoint not in (None, "", b"", [], {})
+
+
 def has_position(hold: Hold) -> bool:
-    """Return whether the next connection can resume. Applications clear a checkpoint by saving an empty value."""
-    return hold.last_checkpoint not in (None, "", b"", [], {})
+    return is_position(hold.last_checkpoint)
 
 
 def can_resume(hold: Hold) -> bool:

@@ -19,10 +19,10 @@ LIMITS = "pydrm.handlers.delivery.call_queue"
 @pytest.mark.costly
 @with_app
 async def test_at_most_1000_calls_wait_for_a_slow_callback(app, caplog):
-    app.is_down = True
+    app.takes_s = 1
     await app.start()
     await app.arrive(*range(1004))
-    app.is_down = False
+    app.takes_s = 0
     await app.join_sdk()
 
     assert (app.saved, app.cancelled) == ([*range(1001)], [1001, 1002, 1003])

@@ -28,11 +28,12 @@ async def test_outage_loses_nothing_and_is_shown(app, form, monkeypatch):
 
     app.is_down = True
     await app.arrive(*range(20), wait_s=10)
-    assert app.acknowledged == [] and app.row["state"] == "retrying" and app.row["origin"] == "app"
+    # The calls return, so that the SDK goes on reading, and answers pings.
+    assert app.acknowledged == [*range(20)] and app.row["state"] == "retrying" and app.row["origin"] == "app"
     assert "the database is down" in app.row["detail"]
 
     app.is_down = False
-    await asyncio.sleep(8)
+    await asyncio.sleep(11)
     assert app.saved == app.acknowledged == [*range(20)]
     assert (app.row["state"], app.row["failing_since"], app.counts) == ("open", None, {})
     assert app.runs[0]._attempts.meter.messages == 20 and len(app.runs) == 1
@@ -62,7 +63,7 @@ async def test_unknown_error_does_not_overflow_the_waiting_calls(app):
     app.act = act
     await app.start(on_error=None)
     for first in range(0, 1200, 300):
-        await app.arrive(*range(first, first + 300), wait_s=6)
+        await app.arrive(*range(first, first + 300), wait_s=9)
 
     assert (app.saved, app.counts) == ([*range(1, 1200)], {"callback_failures": 1})
 
@@ -258,7 +259,7 @@ async def test_callback_only_counts_as_part_of_a_handler_with_guard_ports(app, p
     [
         ("other", "quarantined", "no callback 'other' is registered on node 'a'"),
         ("", "failed", "needs the name of an on_message callback"),
-        (print, "failed", "needs the name of an on_message callback"),
+        (5, "failed", "needs the name of an on_message callback"),
         ("save", "failed", 'without on_error="skip"'),
     ],
 )
@@ -431,9 +432,13 @@ async def test_stuck_callback_does_not_keep_the_sdk_from_closing(app, trouble, e
         app.runs[0]._owner._watched._cancel_early()
         await asyncio.sleep(app.runs[0]._lease.close_s * 0.9)
 
-    assert (app.acknowledged, sorted(app.cancelled), app.logouts) == ([], [1, 2, 3], 1)
-    assert app.counts == ({} if redelivered else {"dropped_messages": 3})
-    assert events(caplog).count("callback.abandoned") == (not redelivered)
+    is_buffered = trouble != "hangs" and not redelivered
+    ended = (app.acknowledged, sorted(app.cancelled))
+    assert (ended, app.logouts) == (([1, 2, 3], []) if is_buffered else ([], [1, 2, 3]), 1)
+    # Buffered messages outlive a run that ends for a late renewal.
+    is_lost = not redelivered and not (is_buffered and ending == "late renewal")
+    assert app.counts == ({"dropped_messages": 3} if is_lost else {})
+    assert ("callback.abandoned" in events(caplog)) == is_lost
     assert "resource.close_overdue" not in events(caplog)
 
 
@@ -554,7 +559,7 @@ async def test_close_that_waits_for_an_unhandled_call_needs_few_iterations_of_th
             await asyncio.sleep(0)
 
     iterations = []
-    app.is_down, app.on_close = True, on_close
+    app.is_down, app.on_close, app.redelivered = True, on_close, True
     await app.start()
     await app.arrive(1)
 

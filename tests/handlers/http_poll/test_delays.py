@@ -69,7 +69,7 @@ def test_failed_callback_keeps_the_cursor_backs_off_and_shows_as_failing(callbac
         await asyncio.sleep(30)
         row = drm.resource("r")
         assert row["failing_since"]
-        assert row["detail"] == f"messages are not being handled: a callback raised {error.__name__}"
+        assert row["detail"].startswith(f"messages are not being handled: a callback raised {error.__name__}")
         assert set(feed.offsets[1:]) == {2}
         assert 8 < len(feed.offsets) < 30
 

@@ -137,6 +137,9 @@ class Connection(FlowControl):
     def is_behind(self) -> bool:
         return self._queue.pauses.is_behind(self.transport) or self.unparsed is not None
 
+    def limit_read_ahead(self, size: int) -> None:
+        self._queue.limit(size)
+
     async def handshake(self, request: bytes) -> None:
         """Send *request* and wait until the server accepts the upgrade. Raises InvalidHandshake or SSLError."""
         if not self.transport.is_closing():

@@ -32,6 +32,9 @@ class WebsocketConnection(Protocol):
     def is_behind(self) -> bool:
         """Return whether reading has paused, and not caught up with the server since."""
 
+    def limit_read_ahead(self, size: int) -> None:
+        """Pause reading as if the queue were full, if it has more than *size* bytes."""
+
     async def recv(self) -> str | bytes:
         """Return the next message. If it is not called, reading pauses when the queue is full."""
 

@@ -145,6 +145,9 @@ class TextPings:
     def is_behind(self) -> bool:
         return self._connection.is_behind()
 
+    def limit_read_ahead(self, size: int) -> None:
+        self._connection.limit_read_ahead(size)
+
     async def recv(self) -> str | bytes:
         if (pongs := self._connection.text_pongs) is not None:
             pongs.release()

@@ -79,10 +79,13 @@ class ReceiveBuffer:
         """Add complete *messages*, which have *size* bytes in all."""
         self.messages += messages
         self._bytes += size + len(messages) * FRAME_BYTES
-        if self._bytes > AHEAD_BYTES_MAX and len(self.messages) > self._size and not self._paused:
-            self._paused = True
-            self.pauses.record_pause()
-            self._transport.pause_reading()
+        if self._bytes > AHEAD_BYTES_MAX and len(self.messages) > self._size:
+            self._pause()
+
+    def limit(self, size: int) -> None:
+        """Pause reading as if the queue were full, if it has more than *size* bytes."""
+        if self._bytes > size:
+            self._pause()
 
     def take(self) -> Payload:
         """Remove the oldest message and return it."""
@@ -97,6 +100,12 @@ class ReceiveBuffer:
         has_room = self._bytes <= AHEAD_BYTES_MAX or len(self.messages) <= self._size
         if self._paused and has_room:
             self._resume()
+
+    def _pause(self) -> None:
+        if not self._paused:
+            self._paused = True
+            self.pauses.record_pause()
+            self._transport.pause_reading()
 
     def _resume(self) -> None:
         self._paused = False

@@ -1,0 +1,74 @@
+"""What a handle knows of the messages that wait in memory while a live feed's callback fails, and of their repeats."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import attrs
+
+
+class BufferedMessages:
+    """
+    A hold's `RetryBuffer`, which is in `handlers/delivery`. This base class stands for none.
+
+    Attributes:
+        bytes: The estimated memory of the messages.
+    """
+
+    bytes = 0
+
+    @property
+    def waiting(self) -> int:
+        """Their number. Any thread may read it."""
+        return 0
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a call is running or due, as opposed to a backoff."""
+        return False
+
+    def retry_soon(self) -> None:
+        """Shorten the backoff, because the application has asked for an attempt."""
+
+    def end_hang(self) -> None:
+        """Fail each call that hangs, until one has worked. `RunTasks` cannot, because they outlive its run."""
+
+    def hurry(self) -> None:
+        """Retry at once, and probe past a failed message, because the hold is being released."""
+
+    def stop(self) -> None:
+        """Count them as lost, and cancel the running callback. Idempotent."""
+
+    async def join(self) -> None:
+        """Call `stop`, and wait until that callback has ended. A cancellation is raised afterwards."""
+
+
+NO_BUFFER = BufferedMessages()
+
+
+@attrs.define
+class Repeat:
+    """
+    A running call whose message has had an earlier one, or may get another.
+
+    Attributes:
+        key: Random, and equal for all calls of that message.
+        published: How often this call has published each event.
+        is_watched: Whether `did_work` is needed. For a plain function, that is costly.
+        has_waited: Whether the event loop has run during this call.
+        thread_did_work: Whether a watched plain function may have done I/O. None for an async one.
+    """
+
+    key: float
+    is_watched: bool
+    published: Counter[str] = attrs.Factory(Counter)
+    has_waited: bool = False
+    thread_did_work: bool | None = None
+
+    @property
+    def did_work(self) -> bool:
+        """False if the callback seems to have ignored its message. No clock decides that, so load cannot change it."""
+        return self.has_waited if self.thread_did_work is None else self.thread_did_work
+
+    def note_wait(self) -> None:
+        self.has_waited = True
