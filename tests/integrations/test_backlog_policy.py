@@ -38,7 +38,9 @@ def test_manual_prints_the_table():
     ],
 )
 def test_health_follows_the_row(state, failing_s, expected):
-    assert health_of({"state": state, "failing_since": failing_s}, failing_s or 0) is expected
+    row = {"state": state, "failing_since": None if failing_s is None else 1000 - failing_s}
+
+    assert health_of(row, now=1000) is expected
 
 
 @pytest.mark.parametrize(

@@ -32,13 +32,13 @@ class Health(enum.Enum):
     HALTED = enum.auto()  # it makes no attempts
 
 
-def health_of(row: ResourceRow | None, failing_s: float) -> Health:
-    """*failing_s* is for how long the row has had its `failing_since`."""
+def health_of(row: ResourceRow | None, now: float) -> Health:
+    """*now* is in seconds since the epoch. A wrong clock only makes offloading begin sooner or later."""
     if row is None or row["state"] in ("paused", "quarantined", "failed", "waiting", "removing"):
         return Health.HALTED
     if row["failing_since"] is None:
         return Health.WORKING
-    return Health.DOWN if failing_s >= DOWN_AFTER_S else Health.FAILING
+    return Health.DOWN if now - row["failing_since"] >= DOWN_AFTER_S else Health.FAILING
 
 
 def usage_of(backlogs: Sequence[WebhookBacklog]) -> float:
