@@ -26,7 +26,8 @@ NEAR_LIMIT = "the process is near its limit of"
 
 _GROWTH = 4
 _RESERVE_MAX = 512
-_SCAN_BATCH = 1024
+# A count of about a thousand precedes every few opens, so it should not go much further than it needs to.
+_SCAN_BATCH = 128
 # No process gets near this many, and descriptor numbers must fit into a C int.
 _LIMIT_MAX = 2**30
 
