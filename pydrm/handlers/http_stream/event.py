@@ -4,9 +4,12 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import attrs
 
-from pydrm.agent.handles.message import Message
+from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.message import Message, MessageConnection
 
 
 @attrs.frozen
@@ -22,3 +25,19 @@ class StreamEvent(Message):
 
     event: str
     id: str
+
+
+_set_data, _set_hold, _set_connection, _set_event, _set_id = (
+    getattr(StreamEvent, name).__set__ for name in ("data", "hold", "_connection", "event", "id")
+)
+
+
+def new_event(data: Any, hold: Hold, connection: MessageConnection, event: str, id: str) -> StreamEvent:
+    """Like `StreamEvent`, in half the time; see `new_message`."""
+    message = object.__new__(StreamEvent)
+    _set_data(message, data)
+    _set_hold(message, hold)
+    _set_connection(message, connection)
+    _set_event(message, event)
+    _set_id(message, id)
+    return message
