@@ -543,7 +543,7 @@ class RandomLog:
         return ForgetPublished(max(0, self.state.next_number - self.random.choice([0, 200, 2000])))
 
     def _pause(self) -> Command:
-        return PauseResources(tuple(self.random.choices(IDS, k=self.random.choice([1, 1, 3]))), "why")
+        return PauseResources(tuple(self.random.choices(IDS, k=self.random.choice([1, 1, 3]))), "why", by_app=True)
 
     def _resume(self) -> Command:
         return ResumeResources(tuple(self.random.choices(IDS, k=self.random.choice([1, 3, 9]))))

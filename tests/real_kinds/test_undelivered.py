@@ -142,9 +142,10 @@ async def test_retry_says_that_no_node_can_hold_the_webhook(cluster):
     assert await retry(drm, receiver) == Retried(1, "no node can hold the webhook at present")
 
 
+@pytest.mark.parametrize("status", [500, pytest.param(410, id="it had paused itself")])
 @with_cluster
-async def test_retry_never_undoes_the_apps_pause(cluster):
-    drm, receiver = await start(cluster, 500, retry_schedule=[])
+async def test_retry_never_undoes_the_apps_pause(cluster, status):
+    drm, receiver = await start(cluster, status, retry_schedule=[])
     await publish(drm, "ann", "e1")
     await drm.pause("ann", reason="unpaid")
     await asyncio.sleep(1)

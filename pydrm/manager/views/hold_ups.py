@@ -25,8 +25,7 @@ def check_retry(state: State, id: str) -> None:
 
 def is_paused(state: State, id: str) -> bool:
     record = state.records.get(id)
-    # A webhook that was removed and added again leaves its pause behind.
-    if record is None or record.following is not None or record.suspension is None:
+    if record is None or record.suspension is None:
         return False
     return record.suspension.cause is SuspensionCause.PAUSED
 
