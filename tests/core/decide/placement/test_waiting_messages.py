@@ -8,15 +8,16 @@ from pydrm.core.decide.placement.placement import unfinished
 from pydrm.core.invariants import check
 from pydrm.core.machine import Outcome
 from pydrm.core.state.records.assignments import Condition
+from pydrm.manager.views.rows import node_rows
 from tests.core.build import numbered, through_bytes
 from tests.core.timed_cluster import TimedCluster, timed_cluster
 
 FEEDS = numbered(4)
 
 
-def report(machine: TimedCluster, *resources: str, waits: bool = True) -> Outcome:
+def report(machine: TimedCluster, *resources: str, waits: bool = True, condition=Condition.OPEN) -> Outcome:
     """Let node a report whether these resources have waiting messages."""
-    reports = (HandleReport(id, 0, machine.token(id), Condition.OPEN, has_waiting_messages=waits) for id in resources)
+    reports = (HandleReport(id, 0, machine.token(id), condition, has_waiting_messages=waits) for id in resources)
     return machine.apply(Report("a", machine.incarnation("a"), tuple(reports)))
 
 
@@ -43,6 +44,16 @@ def test_load_evens_out_once_the_messages_are_gone():
     machine.settle()
 
     assert machine.loads() == {"a": 2, "b": 2}
+
+
+def test_status_says_why_a_node_has_less():
+    machine = timed_cluster(1, resources=4)
+    report(machine, *FEEDS, condition=Condition.RETRYING)
+    rebalance_with_b(machine)
+
+    details = {row["node"]: row["detail"] for row in node_rows(machine.state, ()) if row["detail"]}
+
+    assert details == {"b": "awaits rebalancing, which skips feeds until their failing callbacks have caught up"}
 
 
 def test_repeated_report_changes_nothing():
