@@ -49,6 +49,16 @@ _PATHS = {
 # The fields that may quote a failure.
 _TEXTS = ("because", "detail", "here", "reason", "text", "why")
 
+# The words before the node in a history entry, by what has happened.
+_ON_NODE = {
+    "added": "added and assigned to",
+    "assigned": "assigned to",
+    "changed": "updated, reopening on",
+    "fails": "failed on",
+    "moves": "moving from",
+    "open": "opened on",
+}
+
 # These say what went wrong, and quote nothing. A reworded message only loses its hint.
 _PHRASE = re.compile(
     r"\b(?:(?:HTTP )?status [1-5]\d\d|cannot connect|cannot be (?:reached|fetched|read|parsed)|timed out|budget"
@@ -81,8 +91,21 @@ def _text(row: Mapping[str, Any], name: str) -> str:
     if name != "here" and _has_trusted_texts(row):
         return str(row[name])
     if name == "text" and "happened" in row:
-        return f"{row['happened']}{f' on {node}' if (node := row['node']) else ''}: {_summary(row[name])}"
+        return f"{_what_happened(row)}: {_summary(row[name])}"
     return _summary(row[name])
+
+
+def _what_happened(entry: Mapping[str, Any]) -> str:
+    """Return how the text of a history entry begins, in the words that a full token sees."""
+    match entry["happened"], entry["node"]:
+        case "parked", _:
+            return "paused" if entry["by"] else "quarantined"
+        case "waits", _:
+            return "unassigned"
+        case happened, node if node and happened in _ON_NODE:
+            return f"{_ON_NODE[happened]} {node}"
+        case happened, _:
+            return str(happened)
 
 
 # Cached because thousands of resources often fail with the same text.

@@ -57,7 +57,10 @@ def _show_as_json(client: Client) -> None:
 
 
 def print_nodes(status: Mapping[str, Any]) -> None:
-    seen = [{**row, "state": state_of(row, status), "role": role_of(row)} for row in status["nodes"]]
+    seen = [
+        {**row, "state": state_of(row, status), "role": role_of(row), "held": held_by(row, status)}
+        for row in status["nodes"]
+    ]
     columns = ["node", "state", "role", "incarnation", "held"]
     if any("fast_takeover" in row for row in seen):
         columns.append("fast_takeover")
@@ -72,7 +75,19 @@ def state_of(node: Mapping[str, Any], status: Mapping[str, Any]) -> str:
         return _STATES.get(node["state"], str(node["state"]))
     if status.get("unavailable_voters", {}).get(node["node"]) == "unreachable":
         return "unreachable"
+    if _has_lost_its_lease(node, status):
+        return "no lease"
     return "up" if status["has_majority"] or node["node"] == status["node"] else "unknown"
+
+
+def held_by(node: Mapping[str, Any], status: Mapping[str, Any]) -> int:
+    """Return how many resources a node of *status* holds. Without quorum, those that it has closed stay assigned."""
+    return 0 if _has_lost_its_lease(node, status) else int(node["held"])
+
+
+def _has_lost_its_lease(node: Mapping[str, Any], status: Mapping[str, Any]) -> bool:
+    """Only the node that reports *status* knows that of itself."""
+    return node["node"] == status["node"] and not status["lease"]["valid"]
 
 
 def role_of(node: Mapping[str, Any]) -> str:

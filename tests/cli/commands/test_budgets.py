@@ -100,7 +100,7 @@ def test_third_party_cooldown_can_be_ended(capsys: pytest.CaptureFixture[str]) -
     manager.budgets.limits = {"api.example.com": {"held_back": {"seconds": 29.213, "reason": "refused with 429"}}}
     with served(manager) as url:
         assert main(["budgets", "--admin", url]) == Exit.OK
-        assert "for 30 s: refused with 429" in capsys.readouterr().out
+        assert "for another 30 s: refused with 429" in capsys.readouterr().out
 
         assert main(["budgets", "resume", "api.example.com", "--admin", url]) == Exit.OK
         assert capsys.readouterr().out.startswith("api.example.com is no longer held back; resources that it rejected")

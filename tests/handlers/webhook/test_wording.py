@@ -1,4 +1,4 @@
-"""An unknown result is stored in the words of earlier releases, and shown in today's."""
+"""The words for a webhook's failures. An unknown result is stored in those of earlier releases."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from pydrm import Resource
 from pydrm.core.decide.event_store import UNKNOWN
 from pydrm.testing.simulation import SimulatedCluster
 from pydrm.text.wording import UNKNOWN_RESULT
+from tests.handlers.webhook.moves import started
 
 
 @pytest.mark.parametrize("sender_is", ["current", "older"])
@@ -43,3 +44,19 @@ def test_unknown_result_is_reworded_wherever_it_is_shown(sender_is: str, caplog,
     assert sender_is == "older" or UNKNOWN not in caplog.text
     assert {name: str(text) for name, text in shown.items() if UNKNOWN in str(text)} == {}
     assert [name for name, text in shown.items() if UNKNOWN_RESULT not in str(text)] == []
+
+
+@pytest.mark.costly
+def test_why_points_to_the_dead_letters_once_the_retries_are_used_up():
+    cluster, _ = started(retry_schedule=[2])
+    with cluster:
+        drm = cluster.nodes["a"].manager
+        cluster.receiver_fails()
+        cluster.publish("e1", via="a")
+        cluster.run(1.0)
+        assert "will be retried" in drm.why("hook")["because"]
+
+        cluster.run(3.0)
+
+        assert "no event waits for a retry" in drm.why("hook")["because"]
+        assert drm.why("hook")["remedy"] == "to send its dead letters again: pydrm webhooks retry hook"

@@ -140,7 +140,8 @@ def test_why_gives_a_remedy_for_a_budget_wait():
     built.start_cooldown("g", 30_000)
 
     assert (
-        why_of(built.state, "r2")["remedy"] == "g is rate limited for up to 30 s; to retry now: pydrm budgets resume g"
+        why_of(built.state, "r2")["remedy"]
+        == "g is rate limited for another 30 s; to retry now: pydrm budgets resume g"
     )
 
 
@@ -152,7 +153,31 @@ def test_why_finds_the_cooldown_of_one_resource_even_if_its_name_is_truncated(id
 
     remedy = why_of(built.state, id, local=LocalFacts("api.example.com"))["remedy"]
 
-    assert remedy.startswith(f"{name} is rate limited for up to 30 s")
+    assert remedy.startswith(f"{name} is rate limited for another 30 s")
+
+
+def test_why_says_how_much_of_a_cooldown_is_left():
+    built = timed_cluster(3)
+    built.apply(add("r", group="g"))
+    built.start_cooldown("g", 600_000)
+
+    for _ in range(101):
+        built.wall_ms += 1000
+        built.tell_time()
+
+    assert why_of(built.state, "r")["remedy"].startswith("g is rate limited for another 500 s;")
+
+
+def test_node_without_a_lease_promises_no_retry_on_another_node():
+    built = cluster("a", "b", resources=["r"])
+    holder = built.state.holder_of("r")
+    report = HandleReport("r", 0, holder.token, Condition.RETRYING, "refused with 503")
+    built.apply(Report(holder.node, holder.incarnation, (report,)))
+
+    why = why_of(built.state, "r", fenced="b" if holder.node == "a" else "a")
+
+    assert why["state"] == "unknown"
+    assert "may not know whether it is still being retried" in why["because"]
 
 
 def test_why_gives_the_reason_of_a_move_in_the_past_tense():

@@ -213,7 +213,7 @@ def test_a_retried_resource_shows_the_error_and_the_next_try() -> None:
 
 def test_resources_of_a_node_without_a_lease_are_not_open() -> None:
     """The state is older than the end of the lease."""
-    for condition, state in ((Condition.OPEN, "unknown"), (Condition.RETRYING, "retrying")):
+    for condition in (Condition.OPEN, Condition.RETRYING):
         built = cluster("a", resources=["r1"])
         reported(built, "r1", condition)
 
@@ -222,7 +222,7 @@ def test_resources_of_a_node_without_a_lease_are_not_open() -> None:
             "closed",
             "a has lost its lease, and closed it; ask another node for the current holder",
         )
-        assert [row["state"] for row in resource_rows(built.state, fenced="b")] == [state]
+        assert [row["state"] for row in resource_rows(built.state, fenced="b")] == ["unknown"]
         assert resource_counts(built.state, fenced="b")["open"] == 0
         counts = resource_counts(built.state, fenced="a")
         assert (counts["held"], counts["open"], counts["failing"]) == (1, 0, 0)
