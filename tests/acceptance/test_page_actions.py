@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from pydrm import Resource
-from pydrm.manager.api.webhooks import FailedDelivery
 from tests.acceptance.browser import node, page, tab
 from tests.admin.fake_manager import FakeManager
 from tests.cli.served import served
@@ -50,6 +49,44 @@ def test_drain_of_a_cordoned_node_says_what_is_left(node, page):
     page.locator("#nodes").get_by_text("drained", exact=True).wait_for()
 
 
+def test_drain_is_followed_until_the_node_is_empty(node, page):
+    manager, url = node
+    manager.left = [{"id": id, "goes_on": True, "why": "it is closing"} for id in ("btc", "eth")]
+    manager.left_at = lambda name: manager.left
+    page.goto(url)
+    page.get_by_role("button", name="Drain a").click()
+    confirm(page, "Drain")
+    page.get_by_text("a still holds 2 resources; the drain continues").wait_for()
+
+    manager.left = manager.left[1:]
+    page.get_by_text("a still holds 1 resource; the drain continues").wait_for()
+    manager.left = []
+
+    page.locator("#confirmation").wait_for(state="hidden")
+    assert not page.locator("#notice").is_visible()
+
+
+@pytest.mark.parametrize(
+    ("kind", "backlog", "rate", "warning"),
+    [
+        ("websocket", 15, 1.0, ["This drops the 15 messages queued for its callback"]),
+        ("websocket", None, None, ["This drops any messages that are queued for its callback"]),
+        ("websocket", 0, 1.0, []),
+        ("http_poll", None, 1.0, []),
+        ("redis_stream", 15, 1.0, []),
+    ],
+)
+def test_pause_says_how_many_queued_messages_it_drops(node, page, kind, backlog, rate, warning):
+    manager, url = node
+    manager.kept, manager.backlogs, manager.rates = {"btc": Resource("btc", kind=kind)}, {"btc": backlog}, {"btc": rate}
+    page.goto(f"{url}/#resource=btc")
+    page.locator("#figures").get_by_text("unknown" if rate is None else "1 min ago").wait_for()
+
+    page.get_by_role("button", name="Pause", exact=True).click()
+
+    assert [text.partition(".")[0] for text in page.locator("#confirmation .warning").all_inner_texts()] == warning
+
+
 def test_details_keep_their_scroll_position_when_the_row_changes(node, page):
     page.set_viewport_size({"width": 390, "height": 660})
     node[0].given = [("btc", "a")] * 20
@@ -62,32 +99,6 @@ def test_details_keep_their_scroll_position_when_the_row_changes(node, page):
 
     page.get_by_text("assigned to b").wait_for()
     assert oldest.evaluate("(entry) => entry.isConnected && entry.getBoundingClientRect().top < innerHeight")
-
-
-def test_pressed_button_keeps_its_focus_and_its_click_when_rows_are_added(node, page):
-    manager, url = node
-    page.goto(url)
-    page.get_by_role("button", name="Replay evt_8").hover()
-    page.mouse.down()
-
-    manager.webhooks.dead += [FailedDelivery("hook", number, f"evt_{number}", "orders", 1, "no") for number in (9, 10)]
-    page.get_by_role("button", name="Replay evt_10").wait_for()
-
-    assert focused(page) == "Replay evt_8"
-    page.mouse.up()
-    page.get_by_role("heading", name="Replay evt_8?").wait_for()
-
-
-def test_focus_stays_in_the_table_when_its_row_goes(node, page):
-    manager, url = node
-    page.goto(url)
-    page.get_by_role("button", name="Replay evt_7").press("Enter")
-
-    manager.webhooks.dead.pop(0)
-    page.locator("#failed").get_by_text("evt_7").wait_for(state="detached")
-    page.keyboard.press("Escape")
-
-    wait_until(lambda: page.evaluate("document.activeElement === document.querySelector('#failed').parentElement"))
 
 
 def test_focus_stays_on_the_button_that_undoes_an_action(node, page):
@@ -155,3 +166,28 @@ def test_back_closes_the_details_with_their_confirmation(node, page):
     page.go_back()
 
     wait_until(lambda: page.locator("dialog[open]").count() == 0)
+
+
+def test_closed_details_leave_no_step_for_the_back_button(node, page):
+    open_feed(node, page)
+    position = "navigation.currentEntry.index"
+    before = page.evaluate(position) - 1
+
+    page.get_by_role("button", name="Close").click()
+    wait_until(lambda: page.evaluate(position) == before)
+    page.get_by_role("row", name="btc").click()
+    page.keyboard.press("Escape")
+
+    wait_until(lambda: page.evaluate(position) == before)
+    assert page.locator("dialog[open]").count() == 0
+
+
+def test_closing_details_that_a_link_has_opened_stays_on_the_page(node, page):
+    manager, url = node
+    manager.kept = {"btc": Resource("btc", kind="websocket")}
+    page.goto(f"{url}/#resource=btc")
+
+    page.get_by_role("button", name="Close").click()
+
+    page.get_by_role("button", name="Cordon a").click()
+    assert page.url == f"{url}/"

@@ -1,12 +1,16 @@
-import { ask } from "./ask.js";
+import { ask, askJson } from "./ask.js";
 import { confirm } from "./confirm.js";
-import { count } from "./format.js";
+import { count, counted } from "./format.js";
 
 const LEFT_MAX = 5;
+const DRAIN_POLL_MS = 1_000;
+// The backlog of these kinds is in the event store or at the server, and that of the others in the holder's memory.
+const KEEP_THEIR_BACKLOG = ["webhook", "redis_stream"];
 
-export const pause = ({ id }) => confirm({
+export const pause = ({ id, kind, holder }, figures) => confirm({
   title: `Pause ${id}?`,
-  text: "Its holder closes it, as in a handover. It stays unassigned until it is resumed.",
+  text: "Its holder closes it. It stays unassigned until it is resumed.",
+  warning: holder && !KEEP_THEIR_BACKLOG.includes(kind) ? describeDrop(figures) : "",
   verb: "Pause",
   reason: "optional",
   run: (reason) => ask("v1/resources/pause", { body: { ids: [id], reason } }),
@@ -54,8 +58,8 @@ export const drain = ({ node }) => confirm({
   title: `Drain ${node}?`,
   text: "The node hands over all its resources and gets no new ones until it is uncordoned. It keeps running.",
   verb: "Drain",
-  run: () => ask("v1/nodes/drain?timeout=2", { body: { name: node } }),
-  remark: async (response) => describeLeft(await response.json()),
+  run: (_, report) => followDrain(node, report),
+  remark: (left) => describeLeft(node, left),
 });
 
 export const uncordon = ({ node }) => confirm({
@@ -72,18 +76,42 @@ export const resumeThirdParty = ({ group }) => confirm({
   run: () => ask("v1/budgets/resume", { body: { group } }),
 });
 
-export const replay = ({ resource, event_id }) => confirm({
-  title: `Replay ${event_id}?`,
-  text: `The webhook ${resource} sends it again. Its receiver may already have received it.`,
-  verb: "Replay",
-  run: () => ask("v1/webhooks/replay", { body: { resource, event_ids: [event_id] } }),
+export const retryWebhook = ({ id }) => confirm({
+  title: `Retry ${id} now?`,
+  text: "The webhook sends its pending events and its dead letters now, and resumes if pydrm has paused it. " +
+    "Its receiver may already have received some of them.",
+  verb: "Retry now",
+  run: () => askJson("v1/webhooks/retry", { body: { resource: id } }),
+  remark({ events, detail }) {
+    if (!events) return "Nothing was sent, because no events are waiting.";
+    return detail && `${counted(events, "event")} will be retried, but ${detail}.`;
+  },
 });
 
+/** Say which messages a pause drops, by a row of /v1/activity, or return "" if none are queued. */
+function describeDrop({ messages, backlog }) {
+  const hasHolderAnswered = messages != null;
+  if (hasHolderAnswered && !backlog) return "";
+  const queued = hasHolderAnswered ? `the ${counted(backlog, "message")}` : "any messages that are";
+  return `This drops ${queued} queued for its callback. They are lost unless the feed resumes from a checkpoint.`;
+}
+
+/** Drain a node, and `report` what is left while the dialog is open. Return the resources that cannot leave. */
+async function followDrain(node, report) {
+  let { left } = await askJson("v1/nodes/drain?timeout=2", { body: { name: node } });
+  while (left.some((row) => row.goes_on)) {
+    if (!report(describeLeft(node, left))) return left.filter((row) => !row.goes_on);
+    await new Promise((resolve) => setTimeout(resolve, DRAIN_POLL_MS));
+    left = await askJson(`v1/nodes/left?name=${encodeURIComponent(node)}`);
+  }
+  return left;
+}
+
 /** Say what a drain has left on its node, as `pydrm drain` does, or return "" if that is empty. */
-function describeLeft({ drained, left }) {
+function describeLeft(node, left) {
   if (!left.length) return "";
   const continues = left.some((row) => row.goes_on) ? "; the drain continues" : "";
   const lines = left.slice(0, LEFT_MAX).map(({ id, why }) => `${id}: ${why}`);
   if (left.length > LEFT_MAX) lines.push(`and ${count(left.length - LEFT_MAX)} more`);
-  return [`${drained} still holds ${count(left.length)} resource${left.length === 1 ? "" : "s"}${continues}:`, ...lines].join("\n");
+  return [`${node} still holds ${counted(left.length, "resource")}${continues}:`, ...lines].join("\n");
 }

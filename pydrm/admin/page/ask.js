@@ -1,4 +1,5 @@
 import { element, part } from "./elements.js";
+import { maskTexts } from "./masks.js";
 
 const TOKEN = "pydrm-token";
 const NEEDS_TOKEN = "This node requires an admin token.";
@@ -29,7 +30,11 @@ export async function ask(path, { body, signal } = {}) {
   return response;
 }
 
+/** Like `ask`, but return the response's JSON, without likely secrets in its error texts. */
+export const askJson = async (path, options) => maskTexts(await (await ask(path, options)).json());
+
 export const hasToken = () => sessionStorage.getItem(TOKEN) !== null;
+export const isReadOnly = () => document.body.classList.contains("read-only");
 export const needsToken = () => part("login").open;
 
 /** Forget the token and start again, which prompts for another one. */

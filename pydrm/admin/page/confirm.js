@@ -6,9 +6,10 @@ part("dismiss").addEventListener("click", () => (part("notice").hidden = true));
 
 /**
  * Ask for confirmation, then call `run` with the reason, which is "required", "optional" or not asked for.
- * The dialog stays open to show an error, or a text that `remark` returns for the response.
+ * The dialog stays open to show an error, or a text that `remark` returns for the result.
+ * A long `run` calls its second argument with its progress, which returns whether the dialog is still open.
  */
-export function confirm({ title, text, verb, reason, run, remark = () => "" }) {
+export function confirm({ title, text, warning, verb, reason, run, remark = () => "" }) {
   const format = reason === "required" ? { required: true, pattern: ".*\\S.*", title: "Not only spaces" } : {};
   const input = reason ? element("input", { id: "reason", maxlength: 200, ...format }) : null;
   const progress = element("p", { class: "progress", role: "status" });
@@ -20,12 +21,19 @@ export function confirm({ title, text, verb, reason, run, remark = () => "" }) {
     {},
     element("h2", { id: "confirmation-title" }, title),
     element("p", {}, text),
+    warning ? element("p", { class: "warning" }, warning) : null,
     input && element("label", { for: "reason" }, `Reason, visible to others (${reason})`),
     input,
     progress,
     problem,
     element("div", { class: "buttons" }, cancel, button),
   );
+  // The operator may have closed this confirmation meanwhile, and opened another.
+  const isOpen = () => dialog.open && form.isConnected;
+  const report = (news) => {
+    setText(progress, news);
+    return isOpen();
+  };
   form.addEventListener("submit", async (event) => {
     event.preventDefault();
     setText(problem, "");
@@ -33,9 +41,8 @@ export function confirm({ title, text, verb, reason, run, remark = () => "" }) {
     setText(cancel, "Close");
     cancel.focus();
     button.disabled = true;
-    const outcome = await run(input?.value.trim() ?? "").then(remark).catch((error) => error.message);
-    // The operator may have closed this confirmation meanwhile, and opened another.
-    if (!dialog.open || !form.isConnected) return showNotice(title, outcome);
+    const outcome = await run(input?.value.trim() ?? "", report).then(remark).catch((error) => error.message);
+    if (!isOpen()) return showNotice(title, outcome);
     if (!outcome) return closeConfirmation();
     setText(progress, "");
     setText(problem, outcome);

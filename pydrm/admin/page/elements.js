@@ -31,12 +31,19 @@ export function update(target, ...children) {
   restoreFocus();
 }
 
-/** Return a function that moves the focus to a surrounding element if the focused one has been removed or disabled. */
+/**
+ * Return a function that moves the focus if the focused element has been removed or disabled.
+ * It goes to the row that has taken the place of a table's row, or else to a surrounding element.
+ */
 export function rememberFocus() {
   const focused = document.activeElement;
-  const around = focused.parentElement?.closest("[tabindex]");
+  const row = focused.closest("tr");
+  const [body, position] = [row?.parentElement, row?.sectionRowIndex];
+  const around = (body ?? focused.parentElement)?.closest("[tabindex]");
   return () => {
-    if (!focused.isConnected || focused.disabled) around?.focus({ preventScroll: true });
+    if (focused.isConnected && !focused.disabled) return;
+    const successor = body?.isConnected ? body.rows[Math.min(position, body.rows.length - 1)] : null;
+    (successor?.hasAttribute("tabindex") ? successor : around)?.focus({ preventScroll: true });
   };
 }
 

@@ -9,6 +9,8 @@ export const NONE = "–";
 // Not Intl.NumberFormat, whose first use blocks the page while it loads the locale data.
 export const count = (number) => (number == null ? NONE : number.toFixed(0).replace(/\B(?=(\d{3})+$)/g, ","));
 
+export const counted = (number, noun) => `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
+
 /** Format messages per second, with a decimal only where it matters. */
 export const rate = (number) => (number > 0 && number < 9.95 ? Math.max(number, 0.1).toFixed(1) : count(number));
 
@@ -25,11 +27,17 @@ export function lastMessage({ messages, last_message_age: age }) {
   return age === null ? "none yet" : age < 1 ? "just now" : `${duration(age)} ago`;
 }
 
+/** Return whether the node that reports a row has lost touch with the cluster, so that its failure may be over. */
+export const isStale = ({ state }) => ["closed", "unknown"].includes(state);
+
+/** Return the state to show for a row. A feed is open even if its callback fails for every message. */
+export const stateOf = ({ state, origin }) => (state === "open" && origin ? "failing" : state);
+
 export const ORIGINS = { app: "in the app", third_party: "at the third party" };
 
 /** Describe for how long and where a row of /v1/resources has been failing, or return "" if it isn't. */
-export function failure({ failing_since: since, origin, origin_since: originSince }) {
-  if (!origin) return "";
+export function failure({ state, failing_since: since, origin, origin_since: originSince }) {
+  if (!origin || isStale({ state })) return "";
   // If the origin has changed, the present one accounts for only a part of the time.
   const times = [since, ORIGINS[origin] && originSince].filter(Boolean);
   const ages = new Set(times.map((time) => `for ${duration(Math.max(Date.now() / 1000 - time, 0))}`));

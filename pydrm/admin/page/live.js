@@ -1,4 +1,5 @@
 import { ask } from "./ask.js";
+import { maskTexts } from "./masks.js";
 
 // The node sends a line at least every 5 seconds.
 const SILENT_MS = 15_000;
@@ -20,7 +21,7 @@ export async function watch({ onUpdate, onLoss }) {
       for await (const line of linesOf(response.body)) {
         clearTimeout(timer);
         timer = setTimeout(() => controller.abort(), SILENT_MS);
-        const found = JSON.parse(line);
+        const found = maskTexts(JSON.parse(line));
         resources = resources.concat(found.resources ?? []);
         if (found.status) {
           onUpdate({ ...found, resources, isAll });

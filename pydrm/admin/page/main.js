@@ -1,11 +1,12 @@
 import { pollActivity } from "./activity.js";
-import { hasToken, needsToken, signOut } from "./ask.js";
+import { hasToken, isReadOnly, needsToken, signOut } from "./ask.js";
 import { showTraffic } from "./chart.js";
+import { setDeadLetters, showUndelivered } from "./deliveries.js";
 import { element, part, setText } from "./elements.js";
 import { count, duration, ORIGINS, timeOfDay } from "./format.js";
 import { watch } from "./live.js";
 import { Resources } from "./resources.js";
-import { showBudgets, showFailed, showNodes } from "./tables.js";
+import { showBudgets, showNodes } from "./tables.js";
 
 const resources = new Resources({ onWanted: () => poller.soon() });
 let status = null;
@@ -28,17 +29,18 @@ part("failing").addEventListener("click", () => resources.choose("failing"));
 
 watch({
   onUpdate(update) {
-    const isReadOnly = Boolean(update.read_only);
+    const mayOnlyRead = Boolean(update.read_only);
     // The node's token files have changed, and the page still has what the former access allowed.
-    if (status && isReadOnly !== document.body.classList.contains("read-only")) return location.reload();
+    if (status && mayOnlyRead !== isReadOnly()) return location.reload();
     lostAt = null;
     status = update.status;
-    part("access").hidden = !isReadOnly;
-    document.body.classList.toggle("read-only", isReadOnly);
+    part("access").hidden = !mayOnlyRead;
+    document.body.classList.toggle("read-only", mayOnlyRead);
     if (update.budgets) showBudgets(update.budgets);
-    if (update.failed) showFailed(update.failed);
+    if (update.failed) setDeadLetters(update.failed);
     show();
     resources.change(update);
+    showUndelivered(resources);
   },
   onLoss() {
     lostAt ??= new Date();

@@ -1,4 +1,4 @@
-// Keeps likely secrets in a definition off the screen. The admin API itself returns them to a full token.
+// Keeps likely secrets in definitions and error texts off the screen. The admin API itself returns them to a full token.
 
 const SECRET_NAME = /auth|cookie|credential|pass|secret|signature|token|(?<!limit_)key/i;
 const LOGIN = /^(auth|authenticate|login)$/i; // as in {"op": "auth", "args": [...]}
@@ -12,6 +12,12 @@ const PAIR = new RegExp(String.raw`(?<![\w.-])(?=[\w.-]*?(?:${SECRET_NAME.source
 // a password with an unescaped "/", "?" or "#".
 const URL_LOGIN = /:\/\/([^/?#]*|[^/?#:[{]*:(?!(\d+|\{[^}]*\})[/?#])[^@]*)@/g;
 const URL_QUERY = /\?.+/s;
+const URL_PATH = /(:\/\/[^/?#]*)(\/[^?#]*)/;
+const URL_IN_TEXT = /:\/\/[^\s'"<>]*[^\s'"<>.,:;)]/g;
+// A secret in the `repr` of a dict, or in JSON.
+const ITEM = new RegExp(String.raw`(['"](?=[\w.-]*?(?:${SECRET_NAME.source}))[\w.-]+['"]:\s*)('[^']*'|"[^"]*")`, "gi");
+// The fields that may quote a failure, as in pydrm/admin/requests/read_only.py.
+const TEXTS = new Set(["because", "detail", "here", "reason", "text", "why"]);
 const HIDDEN = "[hidden]";
 
 /** Return the `fields` of a definition as JSON, without likely secrets. */
@@ -24,17 +30,45 @@ export function maskedJson(fields) {
   });
 }
 
+/** Hide likely secrets in the error texts of a parsed response, which may quote a URL or an exception. Return it. */
+export function maskTexts(response) {
+  for (const name in response) {
+    const value = response[name];
+    if (typeof value === "object") maskTexts(value);
+    else if (value && typeof value === "string" && TEXTS.has(name)) {
+      response[name] = maskedPairs(value.replace(URL_IN_TEXT, maskedUrl)).replace(ITEM, `$1${HIDDEN}`);
+    }
+  }
+  return response;
+}
+
 function isLoginWord(value) {
   return typeof value === "string" && LOGIN.test(value);
 }
 
-/** Hide values and `name=value` pairs with a telling name, login messages, and the login and query of a URL. */
+/** Hide values and `name=value` pairs with a telling name, login messages, and the secret parts of a URL. */
 function masked(name, value) {
   if (typeof value === "boolean" || (typeof value === "string" && REFERENCE.test(value))) return value;
   if (SECRET_NAME.test(name)) return HIDDEN;
   if (value && typeof value === "object" && !NAMES.test(name) && Object.values(value).some(isLoginWord)) return HIDDEN;
   if (typeof value !== "string") return value;
   if (/^\s*[[{]\s*["[{]/.test(value) && SECRET_NAME.test(value)) return HIDDEN; // a JSON message, such as a login
-  const text = value.includes("://") ? value.replace(URL_LOGIN, `://${HIDDEN}@`).replace(URL_QUERY, `?${HIDDEN}`) : value;
+  return maskedPairs(value.includes("://") ? maskedUrl(value) : value);
+}
+
+/** Hide the login, the query and the tokens in the path of a URL. */
+function maskedUrl(url) {
+  const maskedPath = (path) => path.split("/").map((segment) => (isPathToken(segment) ? HIDDEN : segment)).join("/");
+  return url.replace(URL_LOGIN, `://${HIDDEN}@`).replace(URL_QUERY, `?${HIDDEN}`)
+    .replace(URL_PATH, (_, host, path) => `${host}${maskedPath(path)}`);
+}
+
+/** Many services put a token into the path. Unlike a name, it is long, and mixes letters with digits or with capitals. */
+function isPathToken(segment) {
+  const [word] = segment.match(/[\w%=+:~-]{20,}/) ?? [""];
+  return /[a-z]/i.test(word) && (/\d/.test(word) || /[a-z][A-Z]/.test(word));
+}
+
+function maskedPairs(text) {
   return text.replace(PAIR, (pair, start, given) => (REFERENCE.test(given) ? pair : `${start}${HIDDEN}`));
 }

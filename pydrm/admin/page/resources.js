@@ -2,9 +2,8 @@ import { COLUMNS, sorted } from "./columns.js";
 import { closeDetails, showDetails, showFigures } from "./details.js";
 import { chip, element, part, setText } from "./elements.js";
 import { count, errorOf, failure, NONE } from "./format.js";
-import { fromUrl, toUrl } from "./url.js";
+import { fromUrl, pushToUrl, toUrl } from "./url.js";
 
-const ROW_PX = 42;
 // Rows above and below those in view, so that quick scrolling shows no gap.
 const SPARE = 8;
 // The first layout of a whole screen of rows would make one long frame.
@@ -16,10 +15,14 @@ const NO_NODE = "no node";
 // The "State" filter values that stand for several states.
 const GROUPS = {
   "not open": ({ state }) => state !== "open",
-  failing: ({ state, origin }) => Boolean(origin) || ["retrying", "failed", "stuck", "quarantined"].includes(state),
+  // As in the status, a webhook that has paused itself only counts as paused.
+  failing: ({ state, origin }) => Boolean(origin) && state !== "paused",
   moving: ({ state }) => ["releasing", "removing"].includes(state),
   "paused or quarantined": ({ state }) => ["paused", "quarantined"].includes(state),
 };
+
+// These states may have ended with their holder, which a node without quorum cannot know.
+const NEED_A_HOLDER = ["open", "opening", "retrying"];
 
 const SELECTS = ["state", "holder", "kind"];
 const DEFAULT_SORT = "state";
@@ -35,6 +38,7 @@ export class Resources {
   #found = [];
   #active = -1;
   #drawn = [];
+  #rowPx = 0;
   #willDraw = false;
   #isCurrent = true;
   #isLoaded = false;
@@ -60,13 +64,14 @@ export class Resources {
     this.grid.addEventListener("scroll", () => this.#drawSoon(), { passive: true });
     this.grid.addEventListener("keydown", (event) => this.#onKey(event));
     this.grid.addEventListener("click", (event) => this.#onClick(event));
-    new ResizeObserver(() => this.#drawSoon()).observe(this.grid);
+    new ResizeObserver(() => this.#onResize()).observe(this.grid);
     part("filters").addEventListener("input", () => this.#onFilter());
     part("filters").addEventListener("submit", (event) => event.preventDefault());
     part("state").append(...[ANY, ...Object.keys(GROUPS)].map((name) => element("option", {}, name)));
     part("holder").append(element("option", {}, ANY), element("option", {}, NO_NODE));
     part("kind").append(element("option", {}, ANY));
     addEventListener("hashchange", () => this.#readUrl());
+    this.#onResize();
     this.#readUrl();
   }
 
@@ -91,7 +96,7 @@ export class Resources {
     this.#find();
   }
 
-  /** Set whether the node's state is up to date. If it isn't, no resource is shown as open. */
+  /** Set whether the node's state is up to date. If it isn't, no resource is shown as open or retrying. */
   setCurrent(isCurrent) {
     if (isCurrent === this.#isCurrent) return;
     this.#isCurrent = isCurrent;
@@ -120,9 +125,17 @@ export class Resources {
     this.grid.closest("section").scrollIntoView({ block: "nearest" });
   }
 
-  #rowOf(id) {
+  /** Return the row of a resource as it is shown, or undefined. */
+  rowOf(id) {
     const row = this.#rows.get(id);
-    return this.#isCurrent || row?.state !== "open" ? row : { ...row, state: "unknown" };
+    return this.#isCurrent || !NEED_A_HOLDER.includes(row?.state) ? row : { ...row, state: "unknown", next_try: null };
+  }
+
+  /** Show the details of a resource. */
+  open(id) {
+    pushToUrl({ resource: id });
+    this.#showDetails();
+    showFigures({ ...this.#figuresOf(id), at: Date.now() / 1000 });
   }
 
   #figuresOf(id) {
@@ -171,14 +184,14 @@ export class Resources {
     const [state, holder, kind] = SELECTS.map((name) => part(name).value);
     const hasState = Object.hasOwn(GROUPS, state) ? GROUPS[state] : (row) => state === ANY || row.state === state;
     const found = this.#ids.filter((id) => {
-      const row = this.#rowOf(id);
+      const row = this.rowOf(id);
       return hasState(row)
         && (holder === ANY || (row.holder ?? NO_NODE) === holder)
         && (kind === ANY || row.kind === kind)
         && (!text || [id, noteOf(row), row.cause].some((shown) => shown.toLowerCase().includes(text)));
     });
     const { key } = COLUMNS[this.#sort];
-    this.#found = sorted(found, (id) => key(this.#rowOf(id), this.#figuresOf(id)), this.#isDescending);
+    this.#found = sorted(found, (id) => key(this.rowOf(id), this.#figuresOf(id)), this.#isDescending);
     this.#active = active === undefined ? -1 : this.#found.indexOf(active);
     for (const head of this.heads) {
       const order = this.#isDescending ? "descending" : "ascending";
@@ -189,7 +202,7 @@ export class Resources {
     const isEmpty = this.#isLoaded && this.#isCurrent;
     setText(part("keys"), found.length ? KEYS : this.#rows.size ? "No matching resources." : isEmpty ? NOTHING : "");
     this.grid.setAttribute("aria-rowcount", found.length + 1);
-    this.space.style.height = `${found.length * ROW_PX}px`;
+    this.space.style.height = `calc(${found.length} * var(--row))`;
     this.#showDetails();
     this.#drawSoon();
   }
@@ -197,13 +210,19 @@ export class Resources {
   /** Show the resource that the URL names, or close the dialog if there is none. */
   #showDetails() {
     const id = fromUrl("resource");
-    if (this.#rows.has(id)) return showDetails(this.#rowOf(id));
+    if (this.#rows.has(id)) return showDetails(this.rowOf(id));
     closeDetails();
     if (fromUrl("resource") && this.#isLoaded && this.#isCurrent) {
       // The link is out of date. A search for its id shows that.
       toUrl({ resource: "", q: id });
       this.#readUrl();
     }
+  }
+
+  #onResize() {
+    // Rows are taller in a narrow window.
+    this.#rowPx = parseFloat(getComputedStyle(this.grid).getPropertyValue("--row"));
+    this.#drawSoon();
   }
 
   #drawSoon() {
@@ -216,8 +235,8 @@ export class Resources {
   }
 
   #draw() {
-    const first = Math.max(0, Math.floor(this.grid.scrollTop / ROW_PX) - SPARE);
-    const inView = Math.ceil(this.grid.clientHeight / ROW_PX) + 2 * SPARE;
+    const first = Math.max(0, Math.floor(this.grid.scrollTop / this.#rowPx) - SPARE);
+    const inView = Math.ceil(this.grid.clientHeight / this.#rowPx) + 2 * SPARE;
     const room = Math.min(inView, this.#drawn.length + NEW_ROWS_PER_FRAME);
     const ids = this.#found.slice(first, first + room);
     if (ids.length === room && room < inView) this.#drawSoon();
@@ -227,9 +246,9 @@ export class Resources {
         this.#drawn[number] = newRow();
         this.window.append(this.#drawn[number]);
       }
-      fillRow(this.#drawn[number], first + number, this.#rowOf(id), this.#figuresOf(id), first + number === this.#active);
+      fillRow(this.#drawn[number], first + number, this.rowOf(id), this.#figuresOf(id), first + number === this.#active);
     });
-    this.window.style.transform = `translateY(${first * ROW_PX}px)`;
+    this.window.style.transform = `translateY(${first * this.#rowPx}px)`;
     const drawsActive = this.#active >= first && this.#active < first + ids.length;
     if (drawsActive) this.grid.setAttribute("aria-activedescendant", `row-${this.#active}`);
     else this.grid.removeAttribute("aria-activedescendant");
@@ -242,7 +261,7 @@ export class Resources {
   #onKey(event) {
     // The column headers are buttons with their own keys.
     if (event.target !== this.grid) return;
-    const page = Math.max(1, Math.floor(this.grid.clientHeight / ROW_PX) - 2);
+    const page = Math.max(1, Math.floor(this.grid.clientHeight / this.#rowPx) - 2);
     const last = this.#found.length - 1;
     const to = {
       ArrowDown: this.#active + 1,
@@ -259,7 +278,7 @@ export class Resources {
       this.#draw();
     } else if ((event.key === "Enter" || event.key === " ") && this.#active >= 0) {
       event.preventDefault();
-      this.#open();
+      this.open(this.#found[this.#active]);
     }
   }
 
@@ -268,28 +287,27 @@ export class Resources {
     if (row) {
       this.#active = Number(row.dataset.number);
       this.#draw();
-      this.#open();
+      this.open(this.#found[this.#active]);
     }
   }
 
-  #open() {
-    const id = this.#found[this.#active];
-    toUrl({ resource: id }, { push: true });
-    this.#showDetails();
-    showFigures({ ...this.#figuresOf(id), at: Date.now() / 1000 });
-  }
-
   #scrollToActive() {
-    const top = this.#active * ROW_PX;
+    const top = this.#active * this.#rowPx;
     // The sticky header covers one row.
-    const height = this.grid.clientHeight - ROW_PX;
+    const height = this.grid.clientHeight - this.#rowPx;
     if (top < this.grid.scrollTop) this.grid.scrollTop = top;
-    else if (top + ROW_PX > this.grid.scrollTop + height) this.grid.scrollTop = top + ROW_PX - height;
+    else if (top + this.#rowPx > this.grid.scrollTop + height) this.grid.scrollTop = top + this.#rowPx - height;
   }
 }
 
 /** Return the second line of a row. */
 const noteOf = (row) => [failure(row), errorOf(row)].filter(Boolean).join(": ");
+
+/** Return `noteOf` in two parts, because a narrow window only has room for the error. */
+function noteParts(row) {
+  const [since, error] = [failure(row), errorOf(row)];
+  return since && error ? [element("span", { class: "since" }, `${since}: `), error] : [noteOf(row)].filter(Boolean);
+}
 
 function newRow() {
   const cells = [...Object.keys(COLUMNS), "detail"].map((name) =>
@@ -307,7 +325,7 @@ function fillRow(target, number, row, figures, isActive) {
     const column = COLUMNS[name];
     const text = column ? (column.text ?? column.key)(row, figures) ?? NONE : noteOf(row);
     if (cell.textContent === text) continue;
-    cell.replaceChildren(name === "state" ? chip(text) : text);
+    cell.replaceChildren(...(name === "state" ? [chip(text)] : name === "detail" ? noteParts(row) : [text]));
     cell.classList.toggle("none", [NONE, "0", "unknown", "none yet"].includes(text) && name !== "id");
     // These may be cut off.
     if (!column?.text) cell.title = text;

@@ -1,4 +1,5 @@
-import { cordon, drain, replay, resumeThirdParty, uncordon } from "./actions.js";
+import { cordon, drain, resumeThirdParty, uncordon } from "./actions.js";
+import { isReadOnly } from "./ask.js";
 import { chip, element, part, update } from "./elements.js";
 import { count, rate } from "./format.js";
 
@@ -7,19 +8,25 @@ const STATES = { alive: "up", draining: "stopping", left: "down", absent: "never
 /** Show the nodes of a status, with their message rates. Unless `isCurrent`, this is their last known state. */
 export function showNodes(status, rates, { isCurrent, isConnected }) {
   const most = Math.max(1, ...status.nodes.map((node) => node.held));
+  // Without quorum, the resources that this node has closed stay assigned to it.
+  const hasLostLease = ({ node }) => isConnected && node === status.node && !status.lease.valid;
+  const heldBy = (node) => (hasLostLease(node) ? 0 : isCurrent ? node.held : null);
   const stateOf = ({ node, state }) => {
+    if (state === "alive" && hasLostLease({ node })) return "no lease";
     // A lease outlives a crashed node, and never expires without quorum.
     if (state === "alive" && status.unavailable_voters[node] === "unreachable") return "unreachable";
     return isCurrent || state !== "alive" || (isConnected && node === status.node) ? STATES[state] ?? state : "unknown";
   };
   const roleOf = ({ node, votes }) => (isCurrent && node === status.leader ? "leader" : votes ? "voter" : "non-voting");
   const cordonOf = (node) => (node.cordon === "drained" && node.held ? "draining" : node.cordon);
+  // The button does what the command would.
+  const detailOf = ({ detail }) => (isReadOnly() ? detail : detail.replace(/; to end that: pydrm uncordon .*/, ""));
   const cellsOf = (node) => [
-    element("span", {}, element("strong", {}, node.node), element("small", {}, node.detail)),
+    element("span", {}, element("strong", {}, node.node), element("small", {}, detailOf(node))),
     element("span", { class: "buttons" }, chip(stateOf(node)), node.cordon ? chip(cordonOf(node)) : null),
     roleOf(node),
     element("span", { class: "load" },
-      element("meter", { min: 0, max: most, value: node.held, "aria-label": `Load of ${node.node}` }), count(node.held)),
+      element("meter", { min: 0, max: most, value: heldBy(node) ?? 0, "aria-label": `Load of ${node.node}` }), count(heldBy(node))),
     rate(isCurrent ? rates[node.node] : null),
     element("span", { class: "buttons" },
       node.cordon ? button("Uncordon", node.node, () => uncordon(node)) : button("Cordon", node.node, () => cordon(node)),
@@ -44,7 +51,7 @@ export function showBudgets(budgets) {
       .map(([name, words]) => `${budget[name]} ${words}`).join(", ") || "none",
     `${budget.connected} of ${budget.resources}`,
     budget.held_back
-      ? element("span", { class: "warning" }, `for ${Math.ceil(budget.held_back.seconds)} s: ${budget.held_back.reason}`)
+      ? element("span", { class: "warning" }, `for another ${Math.ceil(budget.held_back.seconds)} s: ${budget.held_back.reason}`)
       : "none",
     budget.held_back ? button("Resume", budget.group, () => resumeThirdParty(budget)) : null,
   ];
@@ -52,38 +59,24 @@ export function showBudgets(budgets) {
   fill("budgets", ["Group", "Limits", "Connected", "Cooldown", "Actions"], rows, "No group has a limit or is in a cooldown.");
 }
 
-const FAILED_MAX = 100;
-
-export function showFailed(failed) {
-  const cellsOf = (delivery) => [
-    element("strong", {}, delivery.resource),
-    delivery.event_id,
-    delivery.topic,
-    String(delivery.attempts),
-    delivery.reason,
-    button("Replay", delivery.event_id, () => replay(delivery)),
-  ];
-  const rows = failed.slice(-FAILED_MAX).reverse()
-    .map((delivery) => ({ key: `${delivery.event_id} ${delivery.resource}`, cells: cellsOf(delivery) }));
-  const caption = failed.length > FAILED_MAX
-    ? `Showing the latest ${FAILED_MAX} of ${count(failed.length)}. To list all: pydrm webhooks failed` : "";
-  fill("failed", ["Webhook", "Event", "Topic", "Attempts", "Reason", "Actions"], rows, "No failed deliveries.", caption);
+/** Show `rows` in a table. Each has a `key`, so that a focused button stays with its row, and its `cells`. */
+export function fill(id, heads, rows, ifEmpty, caption = "") {
+  update(part(id), ...tableParts(heads, rows, ifEmpty, caption));
 }
 
-/** Show `rows` in a table. Each has a `key`, so that a focused button stays with its row, and its `cells`. */
-function fill(id, heads, rows, ifEmpty, caption = "") {
-  if (!rows.length) return update(part(id), element("tbody", {}, element("tr", {}, element("td", { class: "none" }, ifEmpty))));
-  update(
-    part(id),
+/** Return the children of a table; see `fill`. */
+export function tableParts(heads, rows, ifEmpty, caption = "") {
+  if (!rows.length) return [element("tbody", {}, element("tr", {}, element("td", { class: "none" }, ifEmpty)))];
+  return [
     caption ? element("caption", {}, caption) : null,
     element("thead", {}, element("tr", {}, ...heads.map((head) => element("th", { scope: "col", "data-head": head }, head)))),
-    element("tbody", {}, ...rows.map(({ key, cells }) => element("tr", { "data-key": key },
+    element("tbody", {}, ...rows.map(({ key, cells }) => element("tr", { "data-key": key, tabindex: -1 },
       // In a narrow window each cell shows its own column header.
       ...cells.map((cell, column) => element("td", { "data-head": heads[column] }, cell))))),
-  );
+  ];
 }
 
-function button(verb, subject, onclick) {
+export function button(verb, subject, onclick) {
   const made = element("button", { "aria-label": `${verb} ${subject}`, onclick }, verb);
   // A new row may push the button away while it is pressed. With the capture, it still gets the click.
   made.addEventListener("pointerdown", (event) => made.setPointerCapture(event.pointerId));
