@@ -157,7 +157,7 @@ def test_why_finds_the_cooldown_of_one_resource_even_if_its_name_is_truncated(id
 
 
 def test_why_says_how_much_of_a_cooldown_is_left():
-    built = timed_cluster(3)
+    built = timed_cluster(6)  # a quorum of the voters' clocks tells the time
     built.apply(add("r", group="g"))
     built.start_cooldown("g", 600_000)
 
