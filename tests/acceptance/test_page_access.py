@@ -131,14 +131,42 @@ def test_page_works_behind_a_proxy_that_strips_a_prefix(tmp_path, page):
         assert [one["uri"] for one in proxy.requests() if not one["uri"].startswith("/ops/drm")] == []
 
 
-def test_client_certificate_needs_no_token(tmp_path, tab):
+def certificates(tmp_path):
+    """Return the TLS settings of a node, and the certificate of an operator."""
     authority, until = Authority.make("orders", days=2), datetime.now(UTC) + timedelta(days=1)
     own, operator = authority.sign("a", until=until), authority.sign("ann", until=until, of_client=True)
     files = {"tls_ca": authority.pair.certificate, "tls_cert": own.certificate, "tls_key": own.key}
     for name, content in files.items():
         (tmp_path / name).write_bytes(content)
+    return {name: tmp_path / name for name in files}, operator
+
+
+def test_webhook_is_retried_through_a_proxy_with_a_prefix_and_a_client_certificate(tmp_path, page):
+    settings, operator = certificates(tmp_path)
+    (tmp_path / "proxy.pem").write_bytes(operator.certificate + operator.key)
+    login = f"proxy_ssl_certificate {tmp_path}/proxy.pem; proxy_ssl_certificate_key {tmp_path}/proxy.pem;"
+    manager = FakeManager()
+    manager.kept = {"hook": Resource("hook", kind="webhook")}
+    with (
+        served(manager, **settings) as url,
+        Nginx(f"location /ops/drm/ {{ proxy_pass {url}/; proxy_ssl_protocols TLSv1.3; {login} }}") as proxy,
+    ):
+        page.goto(proxy.url("ops/drm/"))
+        page.locator("#undelivered").get_by_role("button", name="hook", exact=True).click()
+        page.get_by_text("evt_11").wait_for()
+
+        page.locator("#details").get_by_role("button", name="Retry now").click()
+        page.locator("#confirmation").get_by_role("button", name="Retry now").click()
+
+        page.locator("#confirmation").wait_for(state="hidden")
+        assert manager.webhooks.retries == ["hook"]
+        assert [one["uri"] for one in proxy.requests() if not one["uri"].startswith("/ops/drm")] == []
+
+
+def test_client_certificate_needs_no_token(tmp_path, tab):
+    settings, operator = certificates(tmp_path)
     manager = with_feed()
-    with served(manager, **{name: tmp_path / name for name in files}) as url:
+    with served(manager, **settings) as url:
 
         def open_page(certificates):
             # A node's certificate names the node and not its address.
