@@ -57,6 +57,7 @@ _ON_NODE = {
     "fails": "failed on",
     "moves": "moving from",
     "open": "opened on",
+    "unhandled": "began to drop messages on",
 }
 
 # These say what went wrong, and quote nothing. A reworded message only loses its hint.

@@ -23,6 +23,8 @@ ROWS_MAX = 20_000
 RESOURCE_ROWS_MAX = 50
 # Since protocol 5, a full history first evicts the rows that a resource has beyond its latest few.
 RESOURCE_ROWS_FAIR = 10
+# A feed that fails for some of its messages begins to drop them again and again, which must not evict its other rows.
+UNHANDLED_AGAIN_MS = 3_600_000
 
 
 class Happened(enum.Enum):
@@ -39,6 +41,7 @@ class Happened(enum.Enum):
     REMOVED = "removed"
     DROPPED = "dropped"  # the event store was full and dropped its deliveries; since protocol 3
     LOST = "lost"  # its holder released it with undelivered messages; since protocol 7
+    UNHANDLED = "unhandled"  # it is open, but has begun to drop its messages; since protocol 10
     FORMED = "formed"  # the whole cluster, whose rows have no resource; since protocol 4
     RECOVERED = "recovered"  # likewise
 
@@ -97,11 +100,13 @@ class History:
         self._numbers: dict[str, list[int]] = {}
         # For each assignment changed by the current request: the old value, the new value and the cause.
         self._recorded: dict[AssignmentKey, tuple[Assignment | None, Assignment | None, Cause]] = {}
+        # The resources that have begun to drop their messages with the current request.
+        self._unhandled: set[str] = set()
 
     @property
     def has_news(self) -> bool:
         """Whether there are changes that `write` has not processed yet."""
-        return bool(self._recorded)
+        return bool(self._recorded or self._unhandled)
 
     def of(self, resource: str) -> list[HistoryRow]:
         """Return the rows of one resource, oldest first. Thread-safe."""
@@ -138,6 +143,12 @@ class History:
             old, cause = recorded[0], cause if cause is Cause.SUSPENDED else recorded[2]
         self._recorded[key] = (old, new, cause)
 
+    def record_unhandled(self, resource: str, at_ms: int) -> None:
+        """Record that *resource* has begun to drop its messages. It gets a row if the request reports the error."""
+        last = self.of(resource)[-1:]
+        if not any(row.happened is Happened.UNHANDLED and at_ms - row.at_ms < UNHANDLED_AGAIN_MS for row in last):
+            self._unhandled.add(resource)
+
     def write(
         self,
         at_ms: int,
@@ -160,12 +171,15 @@ class History:
             explains_reopening: Whether to record why a connection was replaced without a failure. Since protocol 4.
         """
         recorded, self._recorded = self._recorded, {}
+        unhandled, self._unhandled = self._unhandled, set()
         for (resource, _), (old, new, cause) in recorded.items():
             for one in old.holders() if losses and old is not None else ():
                 if one.token in losses and (new is None or new.holder_under(one.token) is None):
                     row = (Happened.LOST, Cause.RELEASED, "", one.node, one.token, str(losses[one.token]))
                     self.add(HistoryRow(self.next_number, at_ms, resource, *row))
             happened = _event_of(old, new, cause)
+            if happened is None and resource in unhandled:
+                happened = Happened.UNHANDLED
             if happened is None:
                 continue
             holder = new.holder if new is not None else None
@@ -174,7 +188,7 @@ class History:
                 detail = errors.get(resource) or suspension_reason(resource)
             if cause is Cause.GIVEN_UP:
                 detail = errors.get(resource, "")
-            if happened is Happened.FAILS and holder is not None:
+            if happened in (Happened.FAILS, Happened.UNHANDLED) and holder is not None:
                 detail = holder.detail
             if explains_reopening and happened is Happened.OPEN and old is not None and old.holder is not None:
                 reopens = any(row.happened is Happened.OPEN for row in self.of(resource)[-1:])

@@ -7,7 +7,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from pydrm.core.commands.handles import HandleRef, HandleReport, Release, Report
+from pydrm.core.commands.handles import HandleRef, HandleReport, Release, Report, Streak
 from pydrm.core.commands.nodes import Renew
 from pydrm.core.commands.request import RequestId
 from pydrm.core.commands.resources import PauseResources
@@ -17,7 +17,9 @@ from pydrm.core.state import history
 from pydrm.core.state.changes import Cause
 from pydrm.core.state.history import Happened, HistoryRow
 from pydrm.core.state.records.assignments import Condition
+from pydrm.core.state.records.failures import Fault, Origin, Scope
 from tests.core.build import LEASE_TTL_MS, VOTERS, Cluster, add, cluster, join, numbered, remove, through_bytes
+from tests.core.timed_cluster import timed_cluster
 
 
 @pytest.fixture(autouse=True)
@@ -220,3 +222,37 @@ def test_restored_history_evicts_the_same_rows(monkeypatch, seed):
         more = [draw.choice(names) for _ in range(draw.randrange(100))]
 
         assert fair(more, restored).rows == fair(more, kept).rows
+
+
+def drop_messages(machine: Cluster, *, recovers: bool = False) -> None:
+    claim, dropping = machine.claim("r"), Streak(1000, Fault(Origin.APP), False, 1000, Scope.MESSAGE)
+    detail, streak = ("", Streak(worked=True)) if recovers else ("KeyError: 'price'", dropping)
+    report = HandleReport("r", 0, claim.token, Condition.OPEN, detail, streak=streak)
+    machine.apply(Report(claim.node, claim.incarnation, (report,)))
+
+
+@pytest.mark.parametrize(("protocol", "details"), [(9, []), (10, ["KeyError: 'price'"])])
+def test_open_resource_that_drops_its_messages_is_recorded(protocol: int, details: list[str]):
+    machine = timed_cluster(protocol=protocol)
+    machine.apply(add("r"))
+    report(machine, Condition.OPEN)
+
+    drop_messages(machine)
+    drop_messages(machine)
+
+    assert [row.detail for row in machine.state.history.of("r") if row.happened is Happened.UNHANDLED] == details
+    assert through_bytes(machine.state).digest == machine.state.digest
+
+
+def test_resource_that_drops_messages_now_and_then_is_recorded_once_an_hour():
+    machine = timed_cluster()
+    machine.apply(add("r"))
+    report(machine, Condition.OPEN)
+
+    for _ in range(4):
+        drop_messages(machine)
+        drop_messages(machine, recovers=True)
+        machine.wall_ms += history.UNHANDLED_AGAIN_MS // 3
+        machine.tell_time()
+
+    assert [row[0] for row in told(machine, "r")] == [Happened.ADDED, Happened.OPEN, *[Happened.UNHANDLED] * 2]
