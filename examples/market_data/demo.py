@@ -86,7 +86,6 @@ class Demo:
             "DATABASE": self.database.path,
             "PYDRM_NODE": name,
             "PYDRM_PEERS": ",".join(f"{peer}={address}" for peer, address in self._peers.items()),
-            "PYDRM_BIND": self._peers[name],
             "PYDRM_ADMIN": self.admins[name],
             "PYDRM_DATA_DIR": str(self._directory / name),
         }
@@ -139,10 +138,10 @@ class Demo:
         await asyncio.sleep(1)  # let the newest connections receive trades too
         self._trading.cancel()
         await self.catch_up()
-        # Close the feeds first, or the nodes would warn that no other can take them over.
+        # Remove the source with its feeds first, or the nodes would warn that no other can take them over.
         running = [self.admins[name] for name, process in self.nodes.items() if process.poll() is None]
         client = Client(",".join(running), timeout=TIMEOUT_S)
-        await asyncio.to_thread(client.remove, "trades-1", "trades-2", "news")
+        await asyncio.to_thread(client.remove, "feeds")
         async with asyncio.timeout(TIMEOUT_S):
             while await asyncio.to_thread(client.resources):  # noqa: ASYNC110 (other processes close them)
                 await asyncio.sleep(0.1)

@@ -13,7 +13,7 @@ import json
 import logging
 import os
 import sqlite3
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from decimal import Decimal
 
 from pydrm import Connect, Message, ResourceManager, Socket, Temporary, Websocket
@@ -29,30 +29,7 @@ UNKNOWN_SYMBOL_RETRY_S = 600
 # A connection's symbols. Each maps to all the symbols of its request.
 Subscribed = dict[str, list[str]]
 
-trades = [
-    Websocket(
-        id,
-        url=EXCHANGE_URL + "/trades?client={node}",
-        on_connect="trades",
-        on_message="trades",
-        apart="trades",  # a crash closes only one of the two
-        # A move opens the new connection first. So the database deduplicates by id, and must not reject lower
-        # fencing tokens; see docs/websocket.md#moving-without-a-gap.
-        overlap=True,
-        queue=10_000,
-    )
-    for id in ("trades-1", "trades-2")
-]
-news = Websocket(
-    "news",
-    url=EXCHANGE_URL + "/news?after={checkpoint}",
-    on_message="news",
-    decode="json",
-    checkpoint_field="seq",
-    checkpoint_start="0",
-)
-
-drm = ResourceManager.load(cluster="market", resources=[*trades, news], apply_on_deploy=True)
+drm = ResourceManager.load(cluster="market")
 database = Database(os.environ["DATABASE"])
 logger = logging.getLogger("recorder")
 
@@ -62,12 +39,36 @@ wanted: frozenset[str] = frozenset()
 unknown: set[str] = set()  # the symbols that the exchange has recently rejected
 
 
-@drm.on_message("news", on_error="retry", batch=1000)
+@drm.source("feeds")
+def feeds() -> Iterator[Websocket]:
+    for id in ("trades-1", "trades-2"):
+        yield Websocket(
+            id,
+            url=EXCHANGE_URL + "/trades?client={node}",
+            on_connect=subscribe,
+            on_message=on_trade,
+            apart="trades",  # a crash closes only one of the two
+            # A move opens the new connection first. So the database deduplicates by id, and must not reject lower
+            # fencing tokens; see docs/websocket.md#moving-without-a-gap.
+            overlap=True,
+            queue=10_000,
+        )
+    yield Websocket(
+        "news",
+        url=EXCHANGE_URL + "/news?after={checkpoint}",
+        on_message=store_news,
+        decode="json",
+        checkpoint_field="seq",
+        checkpoint_start="0",
+    )
+
+
+@drm.on_message(batch=1000)
 async def store_news(messages: list[Message]) -> None:
     await database.save_news([(message.data["seq"], message.data["headline"]) for message in messages])
 
 
-@drm.on_connect("trades")
+@drm.on_connect
 async def subscribe(connect: Connect) -> AsyncIterator[None]:
     """Subscribe before the `yield`, because the old connection closes as soon as this one is open."""
     subscribed: Subscribed = {}
@@ -104,7 +105,7 @@ def next_request(symbols: frozenset[str], subscribed: Subscribed) -> dict[str, l
     return None
 
 
-@drm.on_message("trades")
+@drm.on_message
 async def on_trade(message: Message) -> None:
     await handle(message.data, message.state["subscribed"])
 

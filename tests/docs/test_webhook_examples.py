@@ -73,7 +73,7 @@ def test_each_customer_gets_its_own_events_with_its_own_key():
 def test_receiver_verifies_a_github_signature():
     async def scenario(drm, receiver):
         await run_block("X-Hub", {"drm": drm, "load_key": AsyncMock(return_value=b"key")}, receiver)
-        await drm.add(hook(receiver, secret=None, on_request="github"))
+        await drm.add(hook(receiver, secret=None, on_request="sign_like_github"))
         await drm.publish("orders.paid", {"name": "Zoë"}, event_id="e1")
         await delivered(drm)
 

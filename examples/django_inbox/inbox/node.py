@@ -14,34 +14,33 @@ from inbox.models import Customer, Event, Mail
 from pydrm import HttpStream, Permanent, Resource, ResourceManager, Temporary
 
 
-class Customers:
-    def fetch_resources(self):
-        # Django only closes a database connection after a request. This isn't one.
-        with closing(connection):
-            customers = list(Customer.objects.all())
-        for customer in customers:
-            # New credentials change the definition, which reconnects.
-            # The password itself stays in the database.
-            credentials = f"{customer.login}:{customer.password}"
-            version = salted_hmac("inbox", credentials).hexdigest()[:12]
-            values = {"customer": customer.pk, "version": version}
-            budget = f"customer-{customer.pk}"
-            yield Resource(
-                f"mailbox-{customer.pk}",
-                kind="mailbox",
-                budget=budget,
-                **values,
-            )
-            yield HttpStream(
-                f"feed-{customer.pk}",
-                url=settings.FEED_URL,
-                on_connect="log_in",
-                on_message="store_event",
-                decode="json",
-                idle_timeout=settings.PROVIDER_TIMEOUT,
-                budget=budget,
-                values=values,
-            )
+def customers():
+    # Django only closes a database connection after a request. This isn't one.
+    with closing(connection):
+        rows = list(Customer.objects.all())
+    for customer in rows:
+        # New credentials change the definition, which reconnects.
+        # The password itself stays in the database.
+        credentials = f"{customer.login}:{customer.password}"
+        version = salted_hmac("inbox", credentials).hexdigest()[:12]
+        values = {"customer": customer.pk, "version": version}
+        budget = f"customer-{customer.pk}"
+        yield Resource(
+            f"mailbox-{customer.pk}",
+            kind="mailbox",
+            budget=budget,
+            **values,
+        )
+        yield HttpStream(
+            f"feed-{customer.pk}",
+            url=settings.FEED_URL,
+            on_connect=log_in,
+            on_message=store_event,
+            decode="json",
+            idle_timeout=settings.PROVIDER_TIMEOUT,
+            budget=budget,
+            values=values,
+        )
 
 
 def log_in(connect):
@@ -119,9 +118,8 @@ def open_imap():
 
 
 def make_node():
-    source = {"id": "customers", "kind": "customers", "poll": 60, "allow_secrets": True}
-    drm = ResourceManager.load(sources=[source])
-    drm.source("customers", Customers)
+    drm = ResourceManager.load()
+    drm.source("customers", poll=60)(customers)
     drm.on_connect(log_in)
     drm.on_message(store_event)
     drm.handler("mailbox", mailbox, guard_ports=[settings.IMAP_PORT], guarded=True)
