@@ -21,6 +21,7 @@ import itertools
 import json
 import os
 import resource
+import signal
 import socket
 import ssl
 import statistics
@@ -204,6 +205,8 @@ def main() -> int:
         parser.error("--events must be at least 10, and a multiple of --streams")
     if options.tls:
         require(programs=["openssl"])
+    # Unwind the stack, so that the child processes are stopped.
+    signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(128 + number))
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     has_missed = False
