@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import enum
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -30,19 +29,6 @@ class NotCalled(Fenced):
     """The hold had ended, so the application's function was not called."""
 
 
-class _Admits(enum.Enum):
-    """The work that may start. A close goes down this list, and `reopen` returns to its top."""
-
-    EVERYTHING = enum.auto()
-    # Running work may be waiting for a message, as a sender waits for its response.
-    MESSAGES = enum.auto()
-    NOTHING = enum.auto()
-
-
-# Looking up a member takes longer than the rest of the properties that are read for each message.
-_EVERYTHING, _NOTHING = _Admits.EVERYTHING, _Admits.NOTHING
-
-
 # Tens of thousands of holds have one each, so exclude it from garbage collection.
 class RunningWork(msgspec.Struct, gc=False):
     """
@@ -50,6 +36,9 @@ class RunningWork(msgspec.Struct, gc=False):
 
     Attributes:
         patience_s: How long a reconnect waits for a call. After that, the call counts as hung.
+        is_closing: Whether the handler is being stopped. No new work may start, and no callback is retried. Messages
+            may, because running work can be waiting for one, as a sender waits for its response.
+        stops_messages: Whether the close has gone further, so that only a feed that `is_draining` may deliver one.
         feed: The messages of the current run.
         buffer: The messages of a live feed that wait in memory. They outlive the run.
         repeat: Set while the running callback has a message that has failed or is buffered.
@@ -66,6 +55,8 @@ class RunningWork(msgspec.Struct, gc=False):
 
     clock: Clock
     patience_s: float = 20.0
+    is_closing: bool = False
+    stops_messages: bool = False
     feed: Feed = NO_FEED
     buffer: BufferedMessages = NO_BUFFER
     repeat: Repeat | None = None
@@ -79,7 +70,6 @@ class RunningWork(msgspec.Struct, gc=False):
     lost_messages: int = 0
     defers_sends: bool = False
     turn_waits: int = 0
-    _admits: _Admits = _Admits.EVERYTHING
     _buffer_drains_until: float = -inf
     # When the running hook or method of a source began.
     _hook_began_at: float | None = None
@@ -88,16 +78,6 @@ class RunningWork(msgspec.Struct, gc=False):
     _work: dict[object, tuple[str, Callable[[], object] | None]] | None = None
     _turns: tuple[asyncio.Future[None], ...] = ()
     _returned: asyncio.Future[None] | None = None
-
-    @property
-    def is_closing(self) -> bool:
-        """Whether the handler is being stopped. No new work may start, and no callback is retried."""
-        return self._admits is not _EVERYTHING
-
-    @property
-    def stops_messages(self) -> bool:
-        """Whether no new message may be delivered either, unless it `is_draining`."""
-        return self._admits is _NOTHING
 
     @property
     def label(self) -> str:
@@ -270,12 +250,12 @@ class RunningWork(msgspec.Struct, gc=False):
 
     def reopen(self, patience_s: float) -> None:
         """Let all work start, because the handler is about to run for the first time, or again."""
-        self._admits, self.patience_s = _Admits.EVERYTHING, patience_s
+        self.is_closing = self.stops_messages = False
+        self.patience_s = patience_s
 
     def close(self) -> None:
         """Keep new work from starting."""
-        if not self.is_closing:
-            self._admits = _Admits.MESSAGES
+        self.is_closing = True
         for future in self._turns:
             if not future.done():
                 future.set_result(None)
@@ -285,7 +265,7 @@ class RunningWork(msgspec.Struct, gc=False):
 
     def stop_messages(self) -> None:
         """After `close`, keep new messages from starting too, unless the feed is draining."""
-        self._admits = _Admits.NOTHING
+        self.is_closing = self.stops_messages = True
 
     @contextmanager
     def working_off(self) -> Iterator[None]:

@@ -109,8 +109,10 @@ class Consumer[T, M: Message](ABC):
         if path is not None:
             position = self._received_position = path.of(message.data)
         self.is_delivering = True
+        # Keywords, or a method that both callers share, would add to the cost of every message.
+        logger, errors, decode = self.LOGGER, self.PROPAGATED_ERRORS, self._decode_again
         try:
-            await self._call_for(data, message).run()
+            await MessageCall(self._callback, message, self._counts, logger, self._describe, errors, decode, data).run()
         except (CallbackFailed, Buffered) as error:
             self._advance_later(error)
             self.finished += 1
@@ -163,8 +165,16 @@ class Consumer[T, M: Message](ABC):
             if self._position_path is not None:
                 self._received_position = self._position_path.of(first.data)
             self.is_delivering = True
-            call = self._call_for(batch.data[0], first)
-            call.batch = batch
+            call = MessageCall(
+                self._callback,
+                first,
+                self._counts,
+                self.LOGGER,
+                describe=self._describe,
+                let_through=self.PROPAGATED_ERRORS,
+                decode=self._decode_again,
+                batch=batch,
+            )
             try:
                 await call.run()
             except (CallbackFailed, Buffered) as error:
@@ -178,12 +188,6 @@ class Consumer[T, M: Message](ABC):
             self._finish(batch.remove_called())
             # The last message came after any undecodable one, so the resource is not failing.
             self._hold._attempts.worked(CALLBACK_SCOPES)
-
-    def _call_for(self, data: T, message: M) -> MessageCall:
-        logger, errors = self.LOGGER, self.PROPAGATED_ERRORS
-        return MessageCall(
-            self._callback, message, self._counts, logger, self._describe, errors, self._decode_again, data
-        )
 
     async def _share_loop(self) -> None:
         """
