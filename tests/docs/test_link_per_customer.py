@@ -28,6 +28,7 @@ until curl -s -o /dev/null 127.0.0.1:9000; do sleep 0.1; done
 """
 UNTIL_DELIVERED = """
 until psql $DATABASE_URL -Atc 'select 1 from events, attempts' | grep -q 1; do sleep 0.1; done
+until pydrm resources | grep -q '^backlog-table.* open '; do sleep 0.1; done
 """
 
 
@@ -74,7 +75,7 @@ def test_commands_link_a_customer_and_deliver_an_event(tmp_path: Path) -> None:
 
     printed = log.read_text()
     assert '{"linked":1}' in printed
-    assert re.findall(r"(?m)^(\S+) +\S+ +open ", printed) == ["hook-1", "link-1:u1", "links"]
+    assert re.findall(r"(?m)^(\S+) +\S+ +open ", printed) == ["backlog-table", "hook-1", "link-1:u1", "links"]
     assert json.dumps({"seq": 1}) in printed
     assert '"outcome":"delivered"' in printed
     assert '"DELETE /links/1 HTTP/1.1" 204' in printed
