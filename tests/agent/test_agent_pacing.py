@@ -187,7 +187,7 @@ async def test_detail_before_the_first_result_does_not_free_a_slot():
     cluster, actor = AgentCluster(), Actor()
 
     async def wait_for_thread(hold):
-        hold.waiting("thread", "waiting for a thread")
+        hold._waiting("thread", "waiting for a thread")
         await asyncio.sleep(0.5)
         await working(hold)
 

@@ -180,7 +180,7 @@ class Agents(AgentCluster):
         if status == 200:
             hold.ready()
             await self._provider.hold(hold.resource.id)
-            hold.lost()
+            hold._lost()
             failure = FailedAttempt("the connection was lost")
         raise error_for(failure, hold, self._random, has_hook=False)
 

@@ -154,7 +154,7 @@ class Customers(SimulatedCluster):
             reply = await self._serve(hold, host)
             if reply.status != 200:
                 failure = failed_response(f"HTTP status {reply.status}", reply, host.clock)
-                raise failure.attach(Temporary(failure.detail, delay=hold.failed(failure)))
+                raise failure.attach(Temporary(failure.detail, delay=hold._failed(failure)))
             hold.ready()
             await asyncio.sleep(INTERVAL_S)
             # Described as a built-in kind does. Otherwise this would be a handler that keeps raising after `ready`.

@@ -23,12 +23,12 @@ _SECRET_CHARACTERS_MIN = 4
 
 def without_secrets(hold: Hold, text: str) -> str:
     """Return *text* without the secrets that the handler has read, and without those in the definition."""
-    return redact(hold.redact(text), dict.fromkeys(_literal_secrets(hold.resource), "{redacted}"))
+    return redact(hold._redact(text), dict.fromkeys(_literal_secrets(hold.resource), "{redacted}"))
 
 
 def loggable(hold: Hold, error: BaseException) -> BaseException:
     """Return the `exc_info` for *error*: a redacted copy if the resource has secrets, or else *error* itself."""
-    if hold.has_secrets or any(_literal_secrets(hold.resource)):
+    if hold._has_secrets or any(_literal_secrets(hold.resource)):
         return redacted_error(error, lambda text: without_secrets(hold, text))
     return error
 

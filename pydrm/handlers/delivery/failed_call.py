@@ -95,7 +95,7 @@ class FailedCall:
         self.log(f"{self._retried} is retried, and later messages wait{remedy}")
 
     def show_stall(self, remedy: str) -> None:
-        """Show the resource as retrying, until `Hold.stalled` ends that."""
+        """Show the resource as retrying, until `Hold._stalled` ends that."""
         hold, delay_s = self._hold, self.decision.min_s
         subject = without_secrets(hold, self._retried)
         detail = f"callback {self.name!r} is stuck on {subject}: {described(hold, self.error)}"
@@ -103,7 +103,7 @@ class FailedCall:
         if len(detail) > room:
             detail = f"{detail[: room - 1]}…"
         attempt = attrs.evolve(self.attempt, scope=Scope.CALLBACK)
-        hold.stalled(detail + remedy, delay_s if delay_s > _SHOWN_DELAY_S else 0.0, attempt)
+        hold._stalled(detail + remedy, delay_s if delay_s > _SHOWN_DELAY_S else 0.0, attempt)
 
     @property
     def _retried(self) -> str:

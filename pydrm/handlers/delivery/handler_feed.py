@@ -254,7 +254,7 @@ class HandlerFeed(Feed):
             except asyncio.CancelledError as error:
                 cancelled = error
         try:
-            await self._hold.wait_for_threads(self._threads)
+            await self._hold._wait_for_threads(self._threads)
         finally:
             # The next run has the same fencing token, and a sender that ends late must not exempt it.
             self._is_joining = False
@@ -269,7 +269,7 @@ class HandlerFeed(Feed):
     # --- `MessageConnection` -----------------------------------------------------------------------------------------
 
     def reconnect(self, why: str) -> None:
-        self._end_run(FailedAttempt("", scope=None).attach(Reconnect(self._hold.redact(why))))
+        self._end_run(FailedAttempt("", scope=None).attach(Reconnect(self._hold._redact(why))))
 
     def fail(self, error: HandlerError) -> None:
         self._end_run(for_handle(self._hold, error))

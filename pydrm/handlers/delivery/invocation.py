@@ -132,9 +132,9 @@ class Invocation(msgspec.Struct):
             lost_sends.set(lost := [])
 
         # Check as late as possible: a process frozen after this check resumes with a stale fencing token.
-        hold.call_begins()
+        hold._call_begins()
         if not hold.valid:
-            hold.call_ends()
+            hold._call_ends()
             raise late(hold, counts)
         cancellations = running.begin(now, repeat)
         try:
@@ -164,7 +164,7 @@ class Invocation(msgspec.Struct):
             now = counts.now()
             counts.callback_seconds.record(now - running.callback_began_at)
             running.end(now)
-            hold.call_ends()
+            hold._call_ends()
             if repeat is not None:
                 self.did_work = repeat.did_work
 

@@ -82,7 +82,7 @@ class ConnectValues[T]:
             known,
             lambda: connect._sent,
         )
-        hold.redact_with("on_connect", self._secrets.redact)
+        hold._redact_with("on_connect", self._secrets.redact)
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:

@@ -55,7 +55,7 @@ class Admission:
                 break
             self._show_blocked(blocked)
             await self._clock.sleep(min(blocked.wait_s, FAILED_WAIT_S))
-        self._hold.waiting(OTHERS_FAILED_DETAIL, "")
+        self._hold._waiting(OTHERS_FAILED_DETAIL, "")
 
     def url_responded(self) -> None:
         self._circuits.succeeded(self._poll)
@@ -76,9 +76,9 @@ class Admission:
     def _show_blocked(self, blocked: Blocked) -> None:
         """Report that a circuit breaker is open. Raises Temporary if that counts as another failure of this poll."""
         if blocked.failure is None:
-            self._hold.waiting(OTHERS_FAILED_DETAIL, OTHERS_FAILED_DETAIL)
+            self._hold._waiting(OTHERS_FAILED_DETAIL, OTHERS_FAILED_DETAIL)
             return
-        self._hold.waiting(OTHERS_FAILED_DETAIL, "")
+        self._hold._waiting(OTHERS_FAILED_DETAIL, "")
         detail = f"{blocked.failure.detail}; circuit breaker open after repeated failures"
         failure = attrs.evolve(blocked.failure, detail=detail, retry_after_s=None)
         # Another poll's success ends a backoff or a quarantine. Among quiet long polls, that may take a minute.

@@ -130,7 +130,7 @@ class Sender:
         if is_error_page and fetched.body_error:
             attempt = FailedAttempt(f"HTTP status {fetched.status}: {fetched.body_error}", fetched.status, reached=True)
             raise self._failures.poll_failed(attempt, fetched.body)
-        self._hold.succeeded(begun_at)
+        self._hold._succeeded(begun_at)
         return _without_validators(fetched) if is_error_page else fetched
 
     def _reject(self, fetched: HttpResponse, url: str, begun_at: float) -> ErrorResponse:
@@ -138,7 +138,7 @@ class Sender:
             self._admission.url_responded()
         detail = f"HTTP status {fetched.status}"
         if is_redirect(fetched):
-            target = self._hold.redact(target_of(url, fetched))
+            target = self._hold._redact(target_of(url, fetched))
             detail += f", a redirect, which is not followed; change url to {target}, or set follow_redirects"
         detail += redirect_note(self._progress.request.url, fetched.url)
         attempt = failed_response(detail, fetched, self._clock, max_s=self._plan.wait_max_s)

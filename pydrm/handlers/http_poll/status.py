@@ -47,5 +47,5 @@ class PollStatus:
     def show_retrying(self, failure: FailedAttempt) -> None:
         """Report that the resource isn't open because of *failure*, although its run continues."""
         self._shown = _Shown.NOT_OPEN
-        self._hold.failed(failure)
+        self._hold._failed(failure)
         self._hold.retrying(failure.detail)

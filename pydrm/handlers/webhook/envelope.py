@@ -45,7 +45,7 @@ class Envelope:
     @classmethod
     async def held(cls, hold: Hold) -> Envelope:
         """
-        Read the secrets of the webhook of *hold*. From then on, `Hold.redact` removes those that are sent.
+        Read the secrets of the webhook of *hold*. From then on, `Hold._redact` removes those that are sent.
 
         Raises:
             Temporary: A secret is missing.
@@ -70,7 +70,7 @@ class Envelope:
         in_headers = {value[1:-1]: headers[name] for name, value in subscription.headers.items() if is_reference(value)}
         sent = Secrets({**in_url.values, **in_headers})
         if sent.values:
-            hold.redact_with("webhook", sent.redact)
+            hold._redact_with("webhook", sent.redact)
         if "proxy" in (names := route_fields(hold.resource)):
             others.update((await Secrets.held(hold, ["proxy"])).values)
         files = SecretFiles({**others, **sent.values})

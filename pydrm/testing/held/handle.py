@@ -216,6 +216,6 @@ class Held:
     async def end_lease(self) -> None:
         """Expire the lease as the agent does: pass the deadline, shut down the sockets, then cancel the handler."""
         self.lease.deadline = 0.0
-        self.hold.cut()
+        self.hold._cut()
         self.handle.force_close()
         await asyncio.wait({self.task})

@@ -41,7 +41,7 @@ async def test_only_a_connection_with_more_than_a_greeting_resets_it(messages, a
         hold.ready()
         hold.note_message(messages)
         await asyncio.sleep(1)
-        raise Temporary("try again later", delay=hold.refused("try again later"))
+        raise Temporary("try again later", delay=hold._refused("try again later"))
 
     provider = Provider(limited)
     provider.add("r")

@@ -49,7 +49,7 @@ class ThirdParty:
         if self.is_away or hold.resource.id == self.faulty:
             raise Temporary("cannot connect")
         if self.answers:
-            hold.answered()
+            hold._answered()
         if self.keeps_s is None:
             await self._actor.keep(hold)
         hold.ready()
@@ -153,7 +153,7 @@ def test_takeover_opens_immediately_while_reconnects_are_spread_out(how: str, mo
             if hold.node == "b" and actor.runs[hold.resource.id] == 1:
                 hold.ready()
                 await breaks.wait()
-                hold.lost()
+                hold._lost()
                 raise Temporary("connection lost")
             await actor.keep(hold)
 

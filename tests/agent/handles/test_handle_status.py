@@ -95,7 +95,7 @@ async def test_stall_records_where_it_arose(detail, origin):
     one = OneHandle(working)
     await one.at(1)
 
-    one.hold.stalled(detail, 100, FailedAttempt("", in_app=True, scope=Scope.CALLBACK))
+    one.hold._stalled(detail, 100, FailedAttempt("", in_app=True, scope=Scope.CALLBACK))
 
     fault = one.hold._attempts.verdict.fault
     assert (fault and fault.origin) is origin
@@ -148,7 +148,7 @@ async def test_cooldowns_keep_doubling_unless_a_connection_has_had_more_than_a_g
         if len(provider.attempts["r"]) == 2:
             await raising(no_route, open_s=0.1, messages=messages)(hold)
         delay_s = 0.5 if cooldowns else 1
-        cooldowns.append(hold.failed(FailedAttempt("", 429, reached=True, retry_after_s=delay_s, doubtful_s=100)))
+        cooldowns.append(hold._failed(FailedAttempt("", 429, reached=True, retry_after_s=delay_s, doubtful_s=100)))
         raise Temporary("HTTP 429", delay=1.2 if len(cooldowns) == 1 else 100)
 
     provider = Provider(script)
@@ -170,7 +170,7 @@ async def test_open_connection_is_only_a_sign_of_recovery_if_it_is_the_first_or_
 
     provider.add("second")
     await asyncio.sleep(0.2)
-    first.hold.answered()
+    first.hold._answered()
 
     assert (first.is_only_one_open, first.responds) == (False, True)
 

@@ -106,7 +106,7 @@ def test_revoked_hold_stays_invalid_and_its_sockets_are_shut_down() -> None:
     with ours, theirs:
         scenario.hold.guard(ours)
 
-        scenario.hold.revoke()
+        scenario.hold._revoke()
 
         assert not scenario.hold.valid
         assert is_shut(theirs)
@@ -157,3 +157,10 @@ def test_handler_reports_its_resource_status() -> None:
     scenario.hold.retrying("it is away")
 
     assert scenario.told == [(Condition.OPEN, ""), (Condition.RETRYING, "it is away")]
+
+
+def test_editor_offers_only_public_members():
+    """An editor lists each name without an underscore, whatever its docstring says."""
+    offered = {name: member for name, member in vars(Hold).items() if not name.startswith("_")}
+
+    assert [name for name, member in offered.items() if ":meta private:" in (member.__doc__ or "")] == []

@@ -87,7 +87,7 @@ async def test_reconnect_calls_the_reconnector_or_restarts_the_handler(situation
     if "down" in situation:
         one.hold.retrying("lost")
     if "retrying callback" in situation:
-        one.hold.stalled("the callback failed", 100)
+        one.hold._stalled("the callback failed", 100)
     if "queue" in situation:
         open_queue(one.hold)
 
@@ -178,10 +178,10 @@ async def test_request_outlasts_the_start_of_a_handler_and_ends_the_wait_for_its
 async def test_end_of_an_outage_ends_only_some_waits_of_a_running_handler(kind, status, situation, is_retried):
     one = OneHandle(working, kind=kind)
     await one.at(1)
-    one.hold.failed(FailedAttempt("", status, reached=status is not None))
+    one.hold._failed(FailedAttempt("", status, reached=status is not None))
     one.hold.stays = situation == "stays"
     if situation != "its next request is running":
-        one.hold.stalled("failed", 100)
+        one.hold._stalled("failed", 100)
 
     one.handle.end_backoff(in_app=situation == "in the application")
 

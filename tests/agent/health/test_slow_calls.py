@@ -34,12 +34,12 @@ def test_slow_callback_is_shown_until_it_returns(caplog: pytest.LogCaptureFixtur
         async def script(hold: Hold) -> None:
             hold.ready("with a remark")
             for seconds in [SLOW_CALL_S - 1] * 5:
-                hold.call_begins()
+                hold._call_begins()
                 await asyncio.sleep(seconds)
-                hold.call_ends()
-            hold.call_begins()
+                hold._call_ends()
+            hold._call_begins()
             await returns.wait()
-            hold.call_ends()
+            hold._call_ends()
             await asyncio.Event().wait()
 
         cluster = AgentCluster()
@@ -103,9 +103,9 @@ def test_hanging_callback_does_not_make_a_disconnected_resource_look_open(
         line = Line()
 
         async def script(hold: Hold) -> None:
-            hold.connected(line)
+            hold._connected(line)
             hold.ready()
-            hold.call_begins()
+            hold._call_begins()
             await asyncio.Event().wait()
 
         cluster = AgentCluster()

@@ -27,7 +27,7 @@ class WatchedHold(RecordedHold):
         super().__init__(Resource(id, kind="feed", **fields))
         self.shown = ""
 
-    def waiting(self, key, text):
+    def _waiting(self, key, text):
         if isinstance(key, CallbackThreads):
             self.shown = text
 

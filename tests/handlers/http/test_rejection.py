@@ -20,7 +20,7 @@ from pydrm.handlers.http.rejection import error_for
     ],
 )
 def test_hook_gets_another_chance_after_410_but_no_other_permanent_failure(attempt, expected):
-    hold = SimpleNamespace(redact=str, last_checkpoint=5, _attempts=SimpleNamespace(last_failure=None))
+    hold = SimpleNamespace(_redact=str, last_checkpoint=5, _attempts=SimpleNamespace(last_failure=None))
 
     error = error_for(attempt, hold, Random(0), has_hook=True)
 

@@ -187,7 +187,7 @@ async def test_the_reconnection_time_also_applies_after_failures() -> None:
 @in_loop
 async def test_events_received_before_the_connection_broke_are_delivered(when_full: str) -> None:
     async with serving(streams(b"data: 1\n\n", b"data: 2\n\n", b"data: 3\n\n", then="breaks"), streams()) as app:
-        app.react = lambda event: until(lambda: not event.hold.is_connected)
+        app.react = lambda event: until(lambda: not event.hold._is_connected)
         app.hold(when_full=when_full)
         await until(lambda: len(app.site.asked) == 2)
 

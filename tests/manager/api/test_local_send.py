@@ -7,7 +7,7 @@ import pytest
 
 from pydrm import Resource, ResourceManager, Unavailable
 
-registrations = pytest.mark.parametrize("register", ["on_send", "on_send_built_in"])
+registrations = pytest.mark.parametrize("register", ["on_send", "_on_send_built_in"])
 
 
 @contextlib.asynccontextmanager
@@ -54,7 +54,7 @@ def test_built_in_sender_needs_one_timer_and_no_loop_iteration(monkeypatch):
 
     async def scenario():
         loop, timers = asyncio.get_running_loop(), []
-        async with holding("on_send_built_in", sender) as drm:
+        async with holding("_on_send_built_in", sender) as drm:
             with monkeypatch.context() as patch:
                 call_at = loop.call_at
                 patch.setattr(loop, "call_at", lambda *a, **k: timers.append(call_at(*a, **k)) or timers[-1])

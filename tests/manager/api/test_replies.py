@@ -39,7 +39,7 @@ class Repliers(Senders):
                 if data == "hang":
                     await asyncio.Event().wait()
                 if data == "lose":
-                    hold.revoke()
+                    hold._revoke()
                 return (RETURNED | DROPPED).get(str(data), "stale")
 
             hold.on_send(send)
