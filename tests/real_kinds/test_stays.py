@@ -41,7 +41,7 @@ def test_retried_message_keeps_the_resource_although_the_handler_clears_stays(di
         app = await start(cluster)
         if disconnects_first:
             app.hold.retrying("disconnected")
-        call = asyncio.create_task(app.deliver("order"))
+        await app.deliver("order")
         await asyncio.sleep(1)
         app.hold.stays = False
         if not disconnects_first:
@@ -51,7 +51,7 @@ def test_retried_message_keeps_the_resource_although_the_handler_clears_stays(di
         assert app.hold.node == "a"
 
         app.is_down = False
-        await call
+        await asyncio.sleep(11)
         assert app.saved == ["order"]
 
     run(scenario)
@@ -62,11 +62,11 @@ def test_end_of_the_retries_keeps_the_value_that_the_handler_has_set_meanwhile(s
     async def scenario(cluster):
         app = await start(cluster)
         app.hold.stays = not stays
-        call = asyncio.create_task(app.deliver("order"))
+        await app.deliver("order")
         await asyncio.sleep(1)
         app.hold.stays = stays
         app.is_down = False
-        await call
+        await asyncio.sleep(11)
 
         app.hold.retrying("disconnected")
         await asyncio.sleep(30)

@@ -31,4 +31,4 @@ def test_queue_behind_an_unsaved_first_checkpoint_is_counted(is_blocked: bool):
         cluster.settle()
 
         assert cluster.verify() == []
-        assert any(one.counts.dropped_messages for one in resuming)
+        assert any(one.account.counts.dropped_messages for one in resuming)

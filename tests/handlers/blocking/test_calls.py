@@ -135,6 +135,26 @@ def test_group_that_blocks_all_threads_does_not_stop_the_others(unlocked):
     asyncio.run(scenario())
 
 
+def test_retries_that_block_all_threads_do_not_stop_a_healthy_feed(unlocked):
+    async def scenario():
+        threads, failing, healthy = CallbackThreads(4), [WatchedHold(f"f{n}") for n in range(8)], WatchedHold("ok")
+        hang, work = (
+            threads.as_async(lambda _: unlocked.wait(), "on_message"),
+            threads.as_async(lambda _: True, "on_message"),
+        )
+        counts, logger = Counts(), logging.getLogger()
+        retries = [MessageCall(hang, Message("", hold), counts, logger, repeat_key=0.5) for hold in failing]
+        retrying = asyncio.gather(*(one.run() for one in retries))
+        await until(lambda: threads._pool.waiting())
+
+        assert await asyncio.wait_for(MessageCall(work, Message("", healthy), counts, logger).run(), 30)
+
+        unlocked.set()
+        await retrying
+
+    asyncio.run(scenario())
+
+
 def test_group_with_its_share_of_the_threads_lets_the_others_go_first():
     pool, gates, order = Pool(4, "test"), [threading.Event() for _ in range(4)], []
     running = threading.Barrier(5)
