@@ -86,26 +86,25 @@ async def test_source_of_the_clean_up_recipe(cluster, allow_secrets):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("allow_secrets", [True, False])
-@pytest.mark.parametrize(("page", "word"), [("sources", "from customers")])
 @with_cluster
-async def test_source(cluster, page, word, allow_secrets, tmp_path):
+async def test_source_class(cluster, allow_secrets, tmp_path):
     urls, requests = await serve_customers(cluster)
     with contextlib.closing(sqlite3.connect(tmp_path / "app.db")) as database, database:
         database.execute("create table customers (id, url)")
         database.executemany("insert into customers values (?, ?)", urls.items())
-    [source] = [node for node in ast.parse(code_of(page, word)).body if isinstance(node, ast.ClassDef)]
+    [source] = [
+        node for node in ast.parse(code_of("sources", "def fetch_resources")).body if isinstance(node, ast.ClassDef)
+    ]
 
     def register(drm):
-        load = AsyncMock(return_value=[(*row, False) for row in urls.items()])
-        exec(ast.unparse(source), imported_by(f"docs/{page}.md") | {"drm": drm, "load_customers": load})
-        drm.on_message("events")(AsyncMock())
+        exec(ast.unparse(source), imported_by("docs/sources.md") | {"drm": drm})
 
     drm = await cluster.start_node(register)
     fields = {
         "config": {"path": str(tmp_path / "app.db")},
         "defaults": {"kind": "websocket", "address_guard": LOOPBACK},
     }
-    await drm.add(Resource("all", kind="source.customers", allow_secrets=allow_secrets, **fields))
+    await drm.add(Resource("all", kind="source.database", allow_secrets=allow_secrets, **fields))
 
     assert await texts_in(requests) == {id: text for id, text in ENTERED.items() if allow_secrets or "env" not in text}
 
