@@ -23,6 +23,11 @@ class BufferedMessages:
         return 0
 
     @property
+    def is_calling(self) -> bool:
+        """Whether a call is running, or waiting for its turn."""
+        return False
+
+    @property
     def is_busy(self) -> bool:
         """Whether a call is running or due, as opposed to a backoff."""
         return False

@@ -71,6 +71,7 @@ class RunningWork(msgspec.Struct, gc=False):
     defers_sends: bool = False
     turn_waits: int = 0
     _buffer_drains_until: float = -inf
+    _buffer_pauses: int = 0
     # When the running hook or method of a source began.
     _hook_began_at: float | None = None
     # The number of calls that have a thread or wait for one.
@@ -107,6 +108,8 @@ class RunningWork(msgspec.Struct, gc=False):
 
     @property
     def may_call_buffered(self) -> bool:
+        if self._buffer_pauses:
+            return False
         return not self.stops_messages or self.clock.now() < self._buffer_drains_until
 
     @property
@@ -203,6 +206,22 @@ class RunningWork(msgspec.Struct, gc=False):
         if self.buffer is buffer:
             self.buffer = NO_BUFFER
             self.notify()
+
+    @contextmanager
+    def pausing_buffer(self) -> Iterator[None]:
+        """Start no buffered call during this block, because a resource's hooks and callbacks never overlap."""
+        self._buffer_pauses += 1
+        try:
+            yield
+        finally:
+            self._buffer_pauses -= 1
+            if self.buffer.waiting:
+                self.notify()
+
+    async def wait_for_buffered_call(self) -> None:
+        """Wait for the one that is running, for at most `patience_s`. Call it within `pausing_buffer`."""
+        if self.buffer.is_calling:
+            await self.until(lambda: not self.buffer.is_calling, self.patience_s)
 
     def blame(self, kind: Hashable) -> None:
         """Record that errors of *kind* have cost a message, although a later one has worked."""

@@ -70,6 +70,11 @@ class Batch[T, M: Message]:
         copy._size = self._size
         return copy
 
+    def remove_buffered(self) -> list[tuple[T, M | None]]:
+        """Remove and return all items. The `RetryBuffer` halves them further, so the next ones get the full size."""
+        self._size = self._callback.size_max
+        return self.remove(len(self.data))
+
     def replace(self, items: list[tuple[T, M]]) -> None:
         """Make *items* its content, as if they were those of the latest call."""
         self.data = [data for data, _ in items]

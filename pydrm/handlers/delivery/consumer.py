@@ -180,7 +180,7 @@ class Consumer[T, M: Message](ABC):
             except (CallbackFailed, Buffered) as error:
                 self._advance_later(error)
                 self.is_delivering = False
-                self._count_finished(batch.remove(len(batch.data)) if isinstance(error, Buffered) else batch.remove(1))
+                self._count_finished(batch.remove_buffered() if isinstance(error, Buffered) else batch.remove(1))
                 continue
             except Reconnect as request:
                 raise self._reconnecting(request) from None

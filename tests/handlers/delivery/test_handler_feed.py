@@ -752,3 +752,18 @@ def test_call_from_another_event_loop_runs_the_callback_on_that_of_the_app():
         assert loops == [asyncio.get_running_loop()]
 
     asyncio.run(scenario())
+
+
+@with_app
+async def test_handler_that_exits_during_a_release_leaves_its_buffered_messages_their_time(app):
+    app.is_down = True
+    await app.start()
+    await app.arrive(1, 2, 3, wait_s=1)
+    app.is_down, app.takes_s = False, 0.5
+
+    await app.drm.add(Resource("r", kind="sdk", changed=True))
+    await asyncio.sleep(0.2)
+    app.exit.set()
+
+    await asyncio.sleep(3)
+    assert (app.saved, app.counts) == ([1, 2, 3], {})
