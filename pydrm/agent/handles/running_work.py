@@ -44,6 +44,7 @@ class RunningWork(msgspec.Struct, gc=False):
         repeat: Set while the running callback has a message that has failed or is buffered.
         blamed_errors: The kinds of error that only some messages have caused.
         is_released: Whether the hold is ending, and the buffer with it.
+        has_stopped_buffer: Whether the release has given the buffer all its time.
         callback_task: The task in which a message callback is running, or None. They run one at a time.
         callback_began_at, callback_ended_at: When a callback last began, and last ended.
         is_retrying: Whether a callback has failed, and its message is being retried in place.
@@ -62,6 +63,7 @@ class RunningWork(msgspec.Struct, gc=False):
     repeat: Repeat | None = None
     blamed_errors: frozenset[Hashable] = frozenset()
     is_released: bool = False
+    has_stopped_buffer: bool = False
     callback_task: asyncio.Task[Any] | None = None
     callback_began_at: float = 0.0
     callback_ended_at: float = 0.0
@@ -230,6 +232,10 @@ class RunningWork(msgspec.Struct, gc=False):
     def release_begins(self) -> None:
         self.is_released = True
         self.buffer.hurry()
+
+    def stop_buffer(self) -> None:
+        self.has_stopped_buffer = True
+        self.buffer.stop()
 
     def drain(self, deadline: float, *, overlaps: bool) -> None:
         """Let the callbacks of unsaved messages start until *deadline*, despite `stop_messages`."""

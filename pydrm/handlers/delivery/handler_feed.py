@@ -17,6 +17,9 @@
              may be the handler and has a client to close.
     Rule 8.  With `overlap`, this holder owes what was sent before the next one connected. The SDK's buffer is hidden,
              but a handler that is behind calls again at once. So a move waits until there are pauses between the calls.
+    Rule 9.  A call whose message is in the `RetryBuffer` waits for it, because the handler may acknowledge afterwards.
+             But if the handler makes one call at a time, that keeps it from reading and answering pings. So unless
+             calls have overlapped, the first one returns after `READER_WAIT_S`, and later ones at once.
 """
 
 from __future__ import annotations
@@ -52,6 +55,9 @@ from pydrm.system.log import event, get_logger
 logger = get_logger(__name__)
 
 LOG_INTERVAL_S = 60.0
+
+# Servers usually wait 20 s for a pong. Slack repeats an event after 3 s, which shows that calls overlap (rule 9).
+READER_WAIT_S = 8.0
 
 # The fraction of the close timeout for which unhandled calls wait for the handler to close (rule 6). The rest is for
 # an SDK that cannot close until they have ended.
@@ -112,6 +118,11 @@ class HandlerFeed(Feed):
         self._threads: Sequence[Future[Any]] = ()
         # The tasks that are inside a sender or a reconnector.
         self._in_handler_code: list[asyncio.Task[Any] | None] = []
+
+        # What the calls have shown about the handler, and the outcomes for which some of them wait (rule 9).
+        self._has_overlapped = False
+        self._blocks_reader = False
+        self._awaited: set[asyncio.Future[bool]] = set()
 
         # Some messages are not redelivered.
         self._can_lose = False
@@ -303,6 +314,8 @@ class HandlerFeed(Feed):
 
         message = Message(data, self._hold, connection=self)
         one = HandlerMessage(callback, message, redelivered, caller, self._loop.create_future())
+        if self._awaited or self._current is not None:
+            self._has_overlapped = True
         if self._is_closed:
             self._drop([one])
         elif self._is_idle and not self._is_paused:
@@ -311,7 +324,7 @@ class HandlerFeed(Feed):
             self._enqueue(one)
 
         try:
-            if await one.is_handled:
+            if await one.is_handled and (one.outcome is None or await self._wait_for_buffered(one.outcome)):
                 return
         except asyncio.CancelledError:
             # Any other message is still delivered, because nobody would send it again.
@@ -325,6 +338,22 @@ class HandlerFeed(Feed):
             self._held_back.append(released)
             await released
         raise asyncio.CancelledError("the message was not handled")
+
+    async def _wait_for_buffered(self, outcome: asyncio.Future[bool]) -> bool:
+        """Return False if the message is lost or the handler stops first, so that the call must raise (rule 9)."""
+        if self._blocks_reader and not self._has_overlapped:
+            return True
+        if self._may_raise and not outcome.done():
+            return False
+        self._awaited.add(outcome)
+        try:
+            await asyncio.wait({outcome}, timeout=READER_WAIT_S)
+            if outcome.done() or self._has_overlapped:
+                return await outcome
+        finally:
+            self._awaited.discard(outcome)
+        self._blocks_reader = True
+        return True
 
     def _enqueue(self, one: HandlerMessage) -> None:
         if overflow := self._waiting.append(one):
@@ -410,8 +439,8 @@ class HandlerFeed(Feed):
                 one.callback, one.message, self._counts, logger, let_through=(Reconnect,), continues=True
             ).run()
             attempts.worked(CALLBACK_SCOPES)
-        except Buffered:
-            pass
+        except Buffered as buffered:
+            one.outcome = buffered.calls[0].outcome
         except CallbackFailed as failed:
             if failed.attempt.raised is Permanent:
                 attempts.worked(CALLBACK_SCOPES)
@@ -476,6 +505,9 @@ class HandlerFeed(Feed):
             if not released.done():
                 released.set_result(None)
         self._held_back.clear()
+        for outcome in self._awaited:
+            if not outcome.done():
+                outcome.set_result(False)
 
     def _withdraw(self, one: HandlerMessage) -> None:
         """Drop *one*, because its caller was cancelled."""

@@ -75,6 +75,7 @@ class Invocation(msgspec.Struct):
         repeat_key: None until the message has failed or is buffered; see `Repeat.key`.
         is_buffered: Whether it is in the `RetryBuffer`.
         advance: Notes the checkpoint after a buffered message, given *received* and *message*.
+        outcome: For a caller that waits: False once its buffered message is lost, and True once it is otherwise done.
         is_watched, did_work: For the latest repeat; see `Repeat`.
     """
 
@@ -94,6 +95,7 @@ class Invocation(msgspec.Struct):
     repeat_key: float | None = None
     is_buffered: bool = False
     advance: Callable[[Any, Any], object] | None = None
+    outcome: asyncio.Future[bool] | None = None
     is_watched: bool = False
     did_work: bool = True
 

@@ -28,8 +28,7 @@ async def test_outage_loses_nothing_and_is_shown(app, form, monkeypatch):
 
     app.is_down = True
     await app.arrive(*range(20), wait_s=10)
-    # The calls return, so that the SDK goes on reading, and answers pings.
-    assert app.acknowledged == [*range(20)] and app.row["state"] == "retrying" and app.row["origin"] == "app"
+    assert app.acknowledged == [] and app.row["state"] == "retrying" and app.row["origin"] == "app"
     assert "the database is down" in app.row["detail"]
 
     app.is_down = False
@@ -433,8 +432,7 @@ async def test_stuck_callback_does_not_keep_the_sdk_from_closing(app, trouble, e
         await asyncio.sleep(app.runs[0]._lease.close_s * 0.9)
 
     is_buffered = trouble != "hangs" and not redelivered
-    ended = (app.acknowledged, sorted(app.cancelled))
-    assert (ended, app.logouts) == (([1, 2, 3], []) if is_buffered else ([], [1, 2, 3]), 1)
+    assert (app.acknowledged, sorted(app.cancelled), app.logouts) == ([], [1, 2, 3], 1)
     # Buffered messages outlive a run that ends for a late renewal.
     is_lost = not redelivered and not (is_buffered and ending == "late renewal")
     assert app.counts == ({"dropped_messages": 3} if is_lost else {})
@@ -767,3 +765,18 @@ async def test_handler_that_exits_during_a_release_leaves_its_buffered_messages_
 
     await asyncio.sleep(3)
     assert (app.saved, app.counts) == ([1, 2, 3], {})
+
+
+@with_app
+async def test_handler_that_makes_one_call_at_a_time_reads_on_during_an_outage(app):
+    app.is_down = True
+    await app.start()
+    began_at = app.clock.now()
+
+    for number in range(20):
+        await app.deliver(number)
+
+    assert (round(app.clock.now() - began_at), app.saved) == (8, [])
+    app.is_down = False
+    await asyncio.sleep(11)
+    assert (app.saved, app.counts) == ([*range(20)], {})
