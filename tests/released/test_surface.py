@@ -49,7 +49,7 @@ def test_only_documented_names_are_added_to_the_list():
         "$ pydrm add",
     ]
     internal = [
-        "pydrm.Hold._stalled",
+        "pydrm.Hold.stalled",
         "pydrm.testing.simulation.raft_judge",
         "pydrm.testing.simulation.host.SimHost.starve(seconds=)",
         "pydrm.Hold(lease=)",
