@@ -49,7 +49,7 @@ def running_node_facts() -> Facts:
 
 async def _seen() -> dict[str, str]:
     facts: dict[str, str] = {}
-    manager = ResourceManager(cluster="orders", node="a")
+    manager = ResourceManager(cluster="orders", node="a", data_dir=":memory:")
     apis: list[object] = []
 
     @manager.handler("echo")
