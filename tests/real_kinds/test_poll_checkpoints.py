@@ -211,6 +211,32 @@ async def test_error_with_status_200_is_not_the_last_page(cluster):
     assert "a later page has an error instead of items" in cluster.logged("poll.restarted")[0]
 
 
+@pytest.mark.parametrize("first_page", [{"ok": False, "error": "fatal_error"}, {"ok": True, "messages": []}, None])
+@with_cluster
+async def test_outage_between_pages_does_not_complete_the_abandoned_pass(cluster, first_page):
+    app = await App(2).start(cluster)
+    await app.poll("slack")
+    before = app.drm.get_checkpoint("slack")
+
+    def fault(request):
+        if is_later_page(request.raw_path):
+            return web.json_response({"ok": False, "error": "fatal_error"})
+        if 12 in app.items["slack"]:
+            return web.json_response(first_page) if first_page else web.Response(status=204)
+        return None
+
+    app.fault, app.api.count = fault, 12
+    await asyncio.sleep(100)
+    assert cluster.logged("poll.restarted")
+    assert app.drm.get_checkpoint("slack") == before
+
+    app.fault = lambda request: None
+    await asyncio.sleep(100)
+
+    assert not app.lacks("slack")
+    assert app.drm.get_checkpoint("slack") != before
+
+
 @with_cluster
 async def test_noting_none_starts_over(cluster):
     app = await App(4).start(cluster)
