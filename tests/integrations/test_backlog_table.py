@@ -282,6 +282,44 @@ async def test_database_outage_is_shown_and_heals(shop, caplog):
     assert len(logged(caplog, "postgres.offload_failing")) == len(logged(caplog, "postgres.offload_works")) == 1
 
 
+async def test_table_that_takes_no_more_rows_still_returns_and_deletes_them(shop):
+    ids = await shop.with_backlog()
+    drm = shop.drm
+    for id in ("bob", "eve"):
+        await drm.add(shop.receiver.webhook(id))
+        await shop.pause(id)
+    await shop.publish("eve", 10)
+    await shop.database.sql("revoke insert on pydrm_backlogs from app")
+    await asyncio.gather(*(drm.publish("bob", number) for number in range(20)))
+    await until(lambda: "permission denied" in drm.resource(ID)["detail"])
+
+    await drm.resume("ann")
+    await drm.remove("eve")
+
+    async def is_done():
+        return not await shop.rows() and not await drm.webhooks.backlogs("ann")
+
+    await until(is_done)
+    shop.assert_received(ids)
+
+
+async def test_removal_after_a_recovery_is_remembered_until_the_rows_are_deleted(shop, monkeypatch):
+    # As after a recovery, the cluster doesn't know a key once it has ended.
+    monkeypatch.setattr("pydrm.manager.api.webhooks.was_issued_here", lambda state, key: False)
+    await shop.with_backlog()
+    step = Interruption(monkeypatch, BacklogRows, "drop_part", "before")
+    await shop.drm.remove("ann")
+    await until(step.reached.is_set)
+    await shop.drm.add(shop.receiver.webhook("ann"))
+    await shop.drm.publish("ann", {}, event_id="new")
+
+    step.error = psycopg.OperationalError("down")
+    step.continues.set()
+    await shop.until_empty()
+
+    shop.assert_received(["new"])
+
+
 @pytest.mark.parametrize("is_running", [True, False])
 async def test_rows_of_a_removed_webhook_never_reach_its_successor(shop, is_running):
     await shop.with_backlog()
