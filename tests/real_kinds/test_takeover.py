@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 
-from pydrm import Resource
+from pydrm import ClusterRefused, Resource
+from pydrm.core.commands.resources import PauseResources
 from pydrm.core.state.records import events
 from pydrm.manager.lifecycle.agreement import ABSENCE_S
 from pydrm.manager.lifecycle.deletions import CLAIM_S
@@ -192,6 +193,46 @@ async def test_function_takes_over_from_an_added_source_whose_class_is_gone_and_
 
     assert app.column("source") == {"ann": "all"}
     assert app.opened[1:] == [("ann", "position")] * 2
+
+
+@with_cluster
+async def test_function_replaces_an_added_source_that_has_its_name(cluster, tmp_path):
+    app = await App(cluster, tmp_path).serve()
+    rows = [app.feed("ann"), app.feed("bob")]
+
+    class Customers:
+        async def fetch_resources(self):
+            return rows.copy()
+
+    drm = await app.deploy({}, lambda drm: drm.source("customers", Customers))
+    await drm.add(Resource("all", kind="source.customers"))
+    await drm.refresh("all")
+
+    drm = await app.deploy({"all": rows})
+    del rows[1]
+    await drm.refresh("all")
+    await asyncio.sleep(1)
+
+    assert app.open == {"ann"}
+    assert sorted(app.opened[2:]) == [("ann", "position"), ("bob", "position")]
+
+
+@with_cluster
+async def test_retry_does_not_reopen_a_deleted_webhook_that_had_paused_itself(cluster, tmp_path):
+    app = await App(cluster, tmp_path).serve()
+    drm = await app.deploy({}, resources=[app.webhook("ann")])
+    await drm._node.engine.propose(PauseResources(("ann",), "gone", disabled=True), timeout=10)
+
+    await app.deploy({}, resources=[app.feed("bob")])
+    await app.publish("ann", "waiting")
+    with pytest.raises(ClusterRefused, match="no longer lists it"):
+        await app.recover("ann")
+    assert app.received == []
+
+    await app.deploy({}, resources=[app.webhook("ann")])
+    await app.recover("ann")
+
+    assert app.received == [("ann", "waiting")]
 
 
 # --- two sources that list one id -------------------------------------------------------------------------------------

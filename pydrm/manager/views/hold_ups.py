@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pydrm.core.decide.configured import kept_definition
+from pydrm.core.decide.ownership import is_abandoned
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.definitions import SuspensionCause
 from pydrm.core.state.state import State
@@ -21,6 +22,9 @@ def check_retry(state: State, id: str) -> None:
     if is_paused(state, id) and not state.records[id].is_self_paused:
         message = f"the webhook {id!r} was paused by the app or an operator, who must resume it"
         raise ClusterRefused(message, reason="not-held")
+    # A deletion leaves a webhook's own pause in place, and wouldn't pause it again.
+    if is_paused(state, id) and is_abandoned(state, id):
+        raise ClusterRefused(f"the webhook {id!r} stays paused, because the app no longer lists it", reason="not-held")
 
 
 def is_paused(state: State, id: str) -> bool:
