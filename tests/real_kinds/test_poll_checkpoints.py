@@ -211,6 +211,20 @@ async def test_error_with_status_200_is_not_the_last_page(cluster):
     assert "a later page has an error instead of items" in cluster.logged("poll.restarted")[0]
 
 
+@with_cluster
+async def test_error_with_a_default_flag_is_not_the_last_page(cluster):
+    def answer(query):
+        if "cursor" in query:
+            return {"items": None, "has_more": False, "error": "internal"}
+        return {"items": [{"id": 9}], "has_more": True, "next": "c"}
+
+    fields = {"checkpoint_field": "items.0.id", "next_page": "next", "page_parameter": "cursor"}
+    script = await Script(answer).run(cluster, **fields)
+
+    assert script.checkpoint is None
+    assert "a later page has an error instead of items" in cluster.logged("poll.restarted")[0]
+
+
 @pytest.mark.parametrize("first_page", [{"ok": False, "error": "fatal_error"}, {"ok": True, "messages": []}, None])
 @with_cluster
 async def test_outage_between_pages_does_not_complete_the_abandoned_pass(cluster, first_page):
