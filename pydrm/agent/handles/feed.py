@@ -102,6 +102,11 @@ class Feed:
         """Whether the handler has been cancelled, or has exited."""
         return False
 
+    @property
+    def call_bytes(self) -> int:
+        """The estimated memory of the call that waits for each buffered message, or 0 if hardly any does."""
+        return 0
+
     def deliverer(self, name: str, redelivered: bool) -> Deliver | None:
         """Return the function of `Hold.deliverer`, or None if the kind delivers its own messages."""
         return None

@@ -54,7 +54,7 @@ class Facts:
     Attributes:
         on_error: The option of its callback.
         replay: The row of its feed.
-        is_kept: Whether the server can send this very message again; see `Feed.keeps`.
+        is_kept: Whether the server, not pydrm, keeps this very message and can send it again; see `Feed.keeps`.
         is_custom_kind: Whether the message comes from `Hold.deliverer`.
         is_batch: Whether the callback takes a list.
         is_alone: Whether the call had only one message.

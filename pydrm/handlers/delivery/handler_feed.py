@@ -20,11 +20,15 @@
     Rule 9.  A call whose message is in the `RetryBuffer` waits for it, because the handler may acknowledge afterwards.
              But if the handler makes one call at a time, that keeps it from reading and answering pings. So unless
              calls have overlapped, the first one returns after `READER_WAIT_S`, and later ones at once.
+    Rule 10. Only a later message shows that one is bad, and its reader may be among the waiting calls. So the oldest
+             returns after `OUTAGE_PATIENCE_S`, unless its callback has `on_error="retry"`. A handler that may note its
+             first position also waits that long, because the position would pass the message.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections import OrderedDict
 from collections.abc import Awaitable, Sequence
 from concurrent.futures import Future
 from contextvars import ContextVar
@@ -49,6 +53,7 @@ from pydrm.handlers.delivery.call_queue import REDELIVERED_MAX, WAITING_MAX, Cal
 from pydrm.handlers.delivery.callbacks import Callback, Callbacks, Retried
 from pydrm.handlers.delivery.calling import Buffered, CallbackFailed, MessageCall
 from pydrm.handlers.delivery.counters import Counts
+from pydrm.handlers.delivery.live_feeds import OUTAGE_PATIENCE_S
 from pydrm.handlers.delivery.positions import is_position
 from pydrm.system.log import event, get_logger
 
@@ -58,6 +63,9 @@ LOG_INTERVAL_S = 60.0
 
 # Servers usually wait 20 s for a pong. Slack repeats an event after 3 s, which shows that calls overlap (rule 9).
 READER_WAIT_S = 8.0
+
+# Roughly the memory of a waiting call with its task, which is several times that of a small message.
+_CALL_BYTES = 4500
 
 # The fraction of the close timeout for which unhandled calls wait for the handler to close (rule 6). The rest is for
 # an SDK that cannot close until they have ended.
@@ -119,10 +127,10 @@ class HandlerFeed(Feed):
         # The tasks that are inside a sender or a reconnector.
         self._in_handler_code: list[asyncio.Task[Any] | None] = []
 
-        # What the calls have shown about the handler, and the outcomes for which some of them wait (rule 9).
+        # What the calls have shown about the handler, and the outcomes for which some of them wait, oldest first.
         self._has_overlapped = False
         self._blocks_reader = False
-        self._awaited: set[asyncio.Future[bool]] = set()
+        self._awaited: OrderedDict[asyncio.Future[bool], None] = OrderedDict()
 
         # Some messages are not redelivered.
         self._can_lose = False
@@ -171,6 +179,10 @@ class HandlerFeed(Feed):
         if self._is_closed or not self._can_lose:
             return range(0)
         return range(self._begun - (self._current is not None), self._begun + len(self._waiting))
+
+    @property
+    def call_bytes(self) -> int:
+        return _CALL_BYTES if self._has_overlapped else 0
 
     def deliverer(self, name: str, redelivered: bool) -> Deliver:
         callback = callback_for(self._callbacks, self._hold, name, redelivered)
@@ -324,7 +336,7 @@ class HandlerFeed(Feed):
             self._enqueue(one)
 
         try:
-            if await one.is_handled and (one.outcome is None or await self._wait_for_buffered(one.outcome)):
+            if await one.is_handled and (one.outcome is None or await self._wait_for_buffered(one.outcome, callback)):
                 return
         except asyncio.CancelledError:
             # Any other message is still delivered, because nobody would send it again.
@@ -339,21 +351,31 @@ class HandlerFeed(Feed):
             await released
         raise asyncio.CancelledError("the message was not handled")
 
-    async def _wait_for_buffered(self, outcome: asyncio.Future[bool]) -> bool:
+    async def _wait_for_buffered(self, outcome: asyncio.Future[bool], callback: Callback) -> bool:
         """Return False if the message is lost or the handler stops first, so that the call must raise (rule 9)."""
         if self._blocks_reader and not self._has_overlapped:
             return True
         if self._may_raise and not outcome.done():
             return False
-        self._awaited.add(outcome)
+        self._awaited[outcome] = None
         try:
             await asyncio.wait({outcome}, timeout=READER_WAIT_S)
-            if outcome.done() or self._has_overlapped:
-                return await outcome
+            if self._has_overlapped or self.replay.waits:
+                await self._wait_patiently(outcome, callback)
         finally:
-            self._awaited.discard(outcome)
+            del self._awaited[outcome]
+        if outcome.done():
+            return outcome.result()
         self._blocks_reader = True
         return True
+
+    async def _wait_patiently(self, outcome: asyncio.Future[bool], callback: Callback) -> None:
+        """Wait for *outcome*, or until its call has long been the oldest that waits (rule 10)."""
+        may_give_up = isinstance(callback, Retried) and callback.is_default
+        is_last_wait = False
+        while not (outcome.done() or is_last_wait):
+            is_last_wait = may_give_up and next(iter(self._awaited)) is outcome
+            await asyncio.wait({outcome}, timeout=OUTAGE_PATIENCE_S)
 
     def _enqueue(self, one: HandlerMessage) -> None:
         if overflow := self._waiting.append(one):

@@ -12,6 +12,7 @@ from pydrm import Fenced, Permanent, Reconnect, Resource, Temporary, log_context
 from pydrm.agent.handles.run import CURRENT_RUN
 from pydrm.handlers import installed
 from pydrm.handlers.custom import FunctionKind
+from pydrm.handlers.delivery import space
 from pydrm.testing.held.handle import Held
 from tests.handlers.delivery.sdk_app import CLOSE_S, events, with_app
 
@@ -780,3 +781,78 @@ async def test_handler_that_makes_one_call_at_a_time_reads_on_during_an_outage(a
     app.is_down = False
     await asyncio.sleep(11)
     assert (app.saved, app.counts) == ([*range(20)], {})
+
+
+@with_app
+async def test_bad_message_does_not_stall_a_reader_whose_calls_have_overlapped(app):
+    async def act(message):
+        if message.data != "heartbeat":
+            await asyncio.sleep(0.1)
+        if message.data == 0:
+            raise RuntimeError("bad message")
+
+    async def read(*messages):
+        for data in messages:
+            await app.deliver(data)
+
+    app.act = act
+    await app.start(on_error=None)
+
+    await asyncio.gather(read(0, 1, 2), read("heartbeat", "heartbeat"))
+
+    assert ([one for one in app.saved if one != "heartbeat"], app.counts) == ([1, 2], {"callback_failures": 1})
+
+
+@with_app
+async def test_first_checkpoint_of_a_handler_waits_for_its_buffered_message(app):
+    async def handler(hold):
+        app.open(hold)
+        for position in range((hold.last_checkpoint or 0) + 1, 3):
+            await app.deliver(position)
+            hold.note_checkpoint(position)
+        await app.exit.wait()
+
+    app.is_down = True
+    await app.start(handler, on_error=None)
+    await asyncio.sleep(30)
+
+    await app.drm.add(Resource("r", kind="sdk", changed=True))
+    await asyncio.sleep(10)
+    app.is_down = False
+
+    await asyncio.sleep(11)
+    assert app.saved == [1, 2]
+
+
+@pytest.mark.parametrize(
+    ("names", "bad", "saved"),
+    [(["save", "strict", "save"], {0, 1}, []), (["strict", "save", "save"], {1}, [0, 2])],
+    ids=["is never dropped", "does not keep the others"],
+)
+@with_app
+async def test_retried_message_beside_those_of_another_callback(app, names, bad, saved):
+    def act(message):
+        if message.data in bad:
+            raise RuntimeError("bad message")
+
+    app.act, app.is_down = act, True
+    app.drm.on_message("strict", on_error="retry")(app.save)
+    await app.start(on_error=None)
+    for number, name in enumerate(names):
+        await app.runs[0].deliverer(name)(number)
+    app.is_down = False
+
+    await asyncio.sleep(245)
+    assert app.saved == saved
+
+
+@with_app
+async def test_waiting_calls_count_toward_the_memory_of_their_messages(app, monkeypatch):
+    monkeypatch.setattr(space, "SPACE_BYTES", 100_000)
+    app.is_down = True
+    await app.start(on_error=None)
+
+    await app.arrive(*range(100), wait_s=15)
+
+    assert sum(not task.done() for task in app.tasks) <= 20
+    assert len(app.cancelled) == app.counts["overflowed_messages"]
