@@ -25,7 +25,7 @@ TEXT = st.text('a1"\\{},é\n', max_size=5)
 JSON = TEXT | st.integers(-(2**63), 2**63 - 1) | st.sampled_from([None, True, 2.5, [], ["a", [1]], {"id": {"id": 1}}])
 # By the type of a field, or by the first of its types.
 VALID = {str: TEXT, bool: st.booleans(), int: st.integers(0, 9), float: st.just(2.5), bytes: st.binary(max_size=4)}
-VALID |= {list[str]: st.lists(TEXT, max_size=2), Any: JSON}
+VALID |= {list[str]: st.lists(TEXT, max_size=2), list[int]: st.lists(VALID[int], max_size=2), Any: JSON}
 ODD = JSON | st.sampled_from([2**64, 10**400, float("nan"), "\ud800", "\0", "YQ=", -1])
 DAMAGE = st.sampled_from([b"", b'"', b",", b"}", b"[" * 5000, b"\xff", b"\\ud800", b"e999", b'"id": "b", '])
 RESOURCES = st.lists(

@@ -45,6 +45,9 @@ def event_names(code: ast.AST) -> list[str]:
                 names.append(name)
             case ast.Call(ast.Name("event"), [computed, *_]):
                 names += COMPUTED.get(ast.unparse(computed), [ast.unparse(computed)])
+            # The integrations can't import `event`.
+            case ast.Dict([ast.Constant("event_name"), *_], [ast.Constant(str(name)), *_]):
+                names.append(name)
     return names
 
 
