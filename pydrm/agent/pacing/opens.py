@@ -16,6 +16,7 @@ import math
 from collections import OrderedDict, deque
 from collections.abc import Iterable
 from itertools import islice
+from operator import itemgetter
 from statistics import median
 
 from pydrm.core.state.records.assignments import AssignmentKey
@@ -201,7 +202,7 @@ class Opens:
 
     def next(self, now: float) -> tuple[AssignmentKey, int] | None:
         """Take the next handle that may open out of its queue. Call `started` if it is opened, else `gone`."""
-        starts = (began for began, _ in reversed(self._started.values()))
+        starts = map(itemgetter(0), reversed(self._started.values()))
         if not self._waiting or (self._room < 1 and _are_recent(starts, self._min, now)):
             return None
         queue = next((one for one in self._active if one.waiting and one.limit.has_capacity(one.slots, now)), None)
