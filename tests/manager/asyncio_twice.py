@@ -36,7 +36,7 @@ async def main():
 
     server = await asyncio.start_server(respond, "127.0.0.1", 0)
     url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/"
-    drm = ResourceManager(cluster="test", node="a", lease_ttl=60)
+    drm = ResourceManager(cluster="test", node="a", data_dir=":memory:", lease_ttl=60)
 
     @drm.handler("counter")
     async def counter(hold):
