@@ -27,7 +27,7 @@ async def orders(request: web.Request) -> web.StreamResponse:
 
 
 async def main(url: str | None, count: int) -> None:
-    drm = ResourceManager(cluster="events", node="a")
+    drm = ResourceManager(cluster="events", node="a", data_dir=":memory:")  # a real app needs a directory
     seen = 0
     enough = asyncio.Event()
 

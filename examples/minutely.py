@@ -44,7 +44,7 @@ async def hold_minutely(hold: Hold, act: Action, period_s: float = 60, patience_
 
 
 async def main(runs: int, period_s: float) -> None:
-    drm = ResourceManager(cluster="minutely", node="a")
+    drm = ResourceManager(cluster="minutely", node="a", data_dir=":memory:")  # a real app needs a directory
     done: asyncio.Queue[str] = asyncio.Queue()
 
     async def act(due: float, token: int) -> None:
