@@ -177,6 +177,7 @@ COMMANDS: list[Command] = [
     SaveCheckpoints("a", 4, (Save("one", 0, 11, b"\x00value"),)),
     PauseResources(("one", "two"), "maintenance"),
     ResumeResources(("one",)),
+    ResumeResources(("one",), only_self_paused=True),
     GiveUp("a", 4, (Failure("one", 0, 11, "refused"),), 60_000),
     EndQuarantine("one", 12),
     ApplyBudget("digest", SetBudget("g", connections=3)),

@@ -1,10 +1,12 @@
 """`webhooks.undelivered`, `backlogs` and `retry`, judged by what the receiver gets."""
 
 import asyncio
+from unittest import mock
 
 import pytest
 
 from pydrm import ClusterRefused, ConfigurationError, Resource, Retried
+from pydrm.core.commands.resources import ResumeResources
 from tests.real_kinds.cluster import with_cluster
 from tests.real_kinds.receiver import Receiver, publish
 
@@ -155,6 +157,25 @@ async def test_retry_never_undoes_the_apps_pause(cluster, status):
 
     assert (raised.value.reason, drm.resource("ann")["state"]) == ("not-held", "paused")
     assert await ids(drm, state="dead_letter") == ["e1"]
+
+
+@with_cluster
+async def test_retry_does_not_undo_a_pause_that_commits_just_before_its_resume(cluster):
+    drm, receiver = await start(cluster, 410)
+    await publish(drm, "ann", "e1")
+    engine = drm._running().engine
+    propose = engine.propose
+
+    async def pause_first(command, **options):
+        if isinstance(command, ResumeResources) and command.ids:
+            await drm.pause("ann", reason="unpaid")
+        return await propose(command, **options)
+
+    with mock.patch.object(engine, "propose", pause_first), pytest.raises(ClusterRefused, match="paused by the app"):
+        await retry(drm, receiver)
+
+    await asyncio.sleep(10)
+    assert (drm.resource("ann")["state"], await ids(drm)) == ("paused", ["e1"])
 
 
 @with_cluster
