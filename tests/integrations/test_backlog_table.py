@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import math
 from collections import Counter
 
 import psycopg
@@ -152,6 +153,30 @@ async def test_outage_that_exceeds_the_store_loses_nothing(shop):
     # Requests in flight may be offloaded as the outage ends, and are then repeated.
     assert set(shop.receiver.ids("ann")) == set(ids)
     assert drm.status()["event_store"]["dropped"] == 0
+
+
+async def test_retry_sends_if_all_events_were_offloaded(shop, monkeypatch):
+    shop.receiver.statuses["ann"] = 500
+    drm = await shop.start(shop.receiver.webhook("ann", retry_schedule=[3600]))
+    ids = await shop.publish("ann", 20)
+    room = backlog_mover._room
+
+    def without_scheduled_probes(account, *arguments):
+        account.probe_at = math.inf
+        return room(account, *arguments)
+
+    # Nothing moves while the event store is emptied.
+    await shop.pause(ID)
+    monkeypatch.setattr(backlog_mover, "_room", without_scheduled_probes)
+    stored = [event.event_id for event in await drm.webhooks.undelivered("ann")]
+    await drm.webhooks.discard("ann", event_ids=stored, waiting=True)
+    assert "long-term storage" in (await drm.webhooks.retry("ann")).detail
+
+    await drm.resume(ID)
+    await until(lambda: drm.webhooks.undelivered("ann"))
+    shop.receiver.statuses.clear()
+    await drm.webhooks.retry("ann")
+    await until(lambda: set(shop.receiver.ids("ann")) >= set(ids) - set(stored))
 
 
 async def test_returned_event_is_unchanged(shop):

@@ -49,4 +49,8 @@ def remaining_delay(state: State, id: str) -> str:
     is_waiting = assignment.holder is not None and assignment.holder.condition is Condition.RETRYING
     if is_waiting and failing is not None and failing.fault.is_delayed:
         return "a delay was requested after its last attempt, as with Retry-After, and it waits until that ends"
+
+    offload = state.event_store.offloads.get(id)
+    if failing is not None and offload is not None and offload.deliveries and not state.event_store.of(id):
+        return "its events are in long-term storage, and one is tried as soon as it has been loaded"
     return ""
