@@ -1,6 +1,8 @@
 """When `BacklogTable` moves events, without a database."""
 
+import asyncio
 from datetime import timedelta
+from unittest import mock
 
 import pytest
 
@@ -11,6 +13,8 @@ from pydrm.integrations.postgres import backlog_policy as policy
 from pydrm.integrations.postgres.backlog_policy import Health, excess_of, health_of, room_of, usage_of
 from pydrm.integrations.postgres.backlog_rows import CREATE
 from tests.docs.pages import ROOT
+from tests.real_kinds.cluster import with_cluster
+from tests.real_kinds.receiver import Receiver
 
 
 def backlog(pending=0, *, untried=0, size=0, dead_letters=0, offloaded=0):
@@ -89,3 +93,34 @@ def test_invalid_argument_is_rejected(name, value):
 
     with pytest.raises(ConfigurationError, match=name):
         BacklogTable(ResourceManager(cluster="c", node="a"), **arguments)
+
+
+@pytest.mark.parametrize("is_added", [False, True])
+@pytest.mark.parametrize("created", ["before the start", "after the webhook"])
+@with_cluster
+async def test_missing_resource_is_logged_once(cluster, monkeypatch, created, is_added):
+    async def idle(self, hold):
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(BacklogTable, "_run", idle)
+    database, receiver = Database("postgresql:///unused"), await Receiver().start(cluster)
+
+    def register(drm):
+        if created == "before the start":
+            # A module that is being imported has no running event loop.
+            with mock.patch("asyncio.get_running_loop", side_effect=RuntimeError):
+                BacklogTable(drm, database)
+
+    drm = await cluster.start_node(register)
+    await drm.add(receiver.webhook("ann"))
+    await asyncio.sleep(1)
+    if created == "after the webhook":
+        BacklogTable(drm, database)
+    if is_added:
+        await drm.add(BacklogTable.resource)
+    await asyncio.sleep(15)
+    assert len(cluster.logged("postgres.not_added")) == (not is_added)
+
+    await drm.add(receiver.webhook("bob"))
+    await asyncio.sleep(15)
+    assert len(cluster.logged("postgres.not_added")) == (not is_added)
