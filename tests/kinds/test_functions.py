@@ -95,6 +95,19 @@ def test_bound_method_is_accepted_under_its_own_name(drm):
         drm.validate(FEED(on_message=second.update))
 
 
+def test_function_with_two_names_is_rejected_if_their_options_differ(drm):
+    @drm.on_message("second")
+    @drm.on_message("first")
+    async def save(message): ...
+
+    drm.validate(FEED(on_message=save))
+    drm.on_message("lossy", on_error="skip")(save)
+
+    with pytest.raises(InvalidResource, match="'second' and 'lossy', with different options; pass one of those names"):
+        drm.validate(FEED(on_message=save))
+    drm.validate(FEED(on_message="lossy"))
+
+
 def test_replace_takes_and_keeps_functions(drm):
     async def other(message): ...
 

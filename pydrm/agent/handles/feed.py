@@ -12,7 +12,7 @@ A run always has one, as `hold._calls.feed`. The subclasses are in `handlers/del
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
 from math import inf
 from typing import Any, ClassVar
@@ -107,7 +107,7 @@ class Feed:
         """The estimated memory of the call that waits for each buffered message, or 0 if hardly any does."""
         return 0
 
-    def deliverer(self, name: str, redelivered: bool) -> Deliver | None:
+    def deliverer(self, name: str | Callable[..., object], redelivered: bool) -> Deliver | None:
         """Return the function of `Hold.deliverer`, or None if the kind delivers its own messages."""
         return None
 

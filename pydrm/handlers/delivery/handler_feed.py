@@ -29,7 +29,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
 from contextvars import ContextVar
 from math import inf
@@ -184,7 +184,8 @@ class HandlerFeed(Feed):
     def call_bytes(self) -> int:
         return _CALL_BYTES if self._has_overlapped else 0
 
-    def deliverer(self, name: str, redelivered: bool) -> Deliver:
+    def deliverer(self, name: str | Callable[..., object], redelivered: bool) -> Deliver:
+        name = self._callbacks.name_for(name)
         callback = callback_for(self._callbacks, self._hold, name, redelivered)
         takes_lists = isinstance(callback, Retried) and callback.batch is not None and callback.batch.size_max > 1
         if takes_lists and self._callbacks.note_deliverer(name):

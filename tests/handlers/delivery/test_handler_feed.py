@@ -856,3 +856,27 @@ async def test_waiting_calls_count_toward_the_memory_of_their_messages(app, monk
 
     assert sum(not task.done() for task in app.tasks) <= 20
     assert len(app.cancelled) == app.counts["overflowed_messages"]
+
+
+@pytest.mark.parametrize(
+    ("passed", "state", "detail"),
+    [
+        ("registered", "open", ""),
+        ("namesake", "failed", "save is not registered; put @drm.on_message above"),
+        ("ambiguous", "failed", "'lossy' and 'save', with different options; pass one of those names"),
+    ],
+)
+@with_app
+async def test_function_must_stand_for_exactly_one_callback(app, passed, state, detail):
+    async def save(message): ...
+
+    async def handler(hold):
+        hold.deliverer(save if passed == "namesake" else app.save)
+        hold.ready()
+        await app.exit.wait()
+
+    if passed == "ambiguous":
+        app.drm.on_message("lossy", on_error="skip")(app.save)
+    await app.start(handler)
+
+    assert app.row["state"] == state and detail in app.row["detail"]
