@@ -1,6 +1,7 @@
 """Nodes whose requests collide at a limit without bursts, and the rejections that must not be taken for collisions."""
 
 import asyncio
+import statistics
 
 import pytest
 
@@ -155,10 +156,13 @@ def test_outage_gets_few_probes_although_polls_are_open():
 
 @pytest.mark.slow
 def test_webhooks_of_one_group_share_a_limit():
-    result = Trial(webhooks, [Window(1)], client=Nodes, count=10, fields={"budget": "shop"}, per_s=1, seconds=60).run()
+    """In some runs, each first event fails twice and then waits for five minutes. So one seed says little."""
+    settings = {"client": Nodes, "count": 10, "fields": {"budget": "shop"}, "per_s": 1, "seconds": 60}
 
-    assert result.accepted >= 25
-    assert result.rejected <= 60
+    results = [Trial(webhooks, [Window(1)], seed=seed, **settings).run() for seed in range(21)]
+
+    assert statistics.median(result.accepted for result in results) >= 25
+    assert max(result.rejected for result in results) <= 60
 
 
 @in_virtual_time
