@@ -54,7 +54,8 @@ asyncio.run(main(*json.load(sys.stdin)))
 
 async def deliver(cluster, checkpoint, status, events):
     """Start from *checkpoint*. Return the number of requests after each second, and the new checkpoint."""
-    receiver, drm = Receiver(to_events=(status, {}), takes_s=1), await cluster.start_node(lambda drm: None)
+    receiver = Receiver(to_events=(status, {}), takes_s=1)
+    drm = await cluster.start_node(lambda drm: None, data_dir=":memory:")
     await drm.add(hook(f"http://{await cluster.serve_http(receiver.respond)}/"))
     await drm.set_checkpoint("hook", checkpoint)
     await asyncio.sleep(1)
