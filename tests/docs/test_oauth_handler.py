@@ -89,7 +89,7 @@ async def test_clients_own_timeout_is_a_failure(app):
 @pytest.mark.slow
 def test_printed_tests_pass_with_the_printed_app(tmp_path, tmp_path_factory):
     app = ["import os; DATABASE_URL, oauth, log_in = os.environ['DATABASE_URL'], None, None"]
-    app += map(code_with, ["Database(DATABASE_URL)", "Streams(database", HANDLER])
+    app += map(code_with, ["database = Database(DATABASE_URL)", "Streams(database", HANDLER])
     tests = ["import pytest", code_with("class MemoryStore"), code_with("PGOPTIONS")]
     [schema] = [block.code for block in blocks("sql") if "create table streams" in block.code]
     (tmp_path / "myapp.py").write_text("\n".join(app))
