@@ -225,6 +225,22 @@ async def test_error_with_a_default_flag_is_not_the_last_page(cluster):
     assert "a later page has an error instead of items" in cluster.logged("poll.restarted")[0]
 
 
+@pytest.mark.parametrize(("nodes", "expected", "state"), [([2], [1, 2], "open"), ([], [1], "retrying")])
+@with_cluster
+async def test_last_page_may_have_errors_beside_its_items(cluster, nodes, expected, state):
+    def answer(query):
+        if "cursor" in query:
+            return {"data": {"nodes": nodes, "pageInfo": {"hasNextPage": False}}, "errors": [{"message": "a field"}]}
+        return {"data": {"nodes": [1], "pageInfo": {"hasNextPage": True, "endCursor": "c"}}}
+
+    seen = []
+    script = Script(answer, lambda response: seen.extend(response.data["data"]["nodes"]))
+    await script.run(cluster, path="/", next_page="data.pageInfo.endCursor", page_parameter="cursor")
+
+    assert seen == expected
+    assert script.drm.resource("p")["state"] == state
+
+
 @pytest.mark.parametrize("first_page", [{"ok": False, "error": "fatal_error"}, {"ok": True, "messages": []}, None])
 @with_cluster
 async def test_outage_between_pages_does_not_complete_the_abandoned_pass(cluster, first_page):
