@@ -17,8 +17,15 @@ from pydrm.config.arguments import Arguments
 from pydrm.core.state.records.assignments import Condition, Phase
 from pydrm.core.state.records.failures import Origin
 
-LAZY_MODULES = ["pydrm", "pydrm.testing"]
-OTHER_MODULES = ["pydrm.client", "pydrm.config", "pydrm.errors", "pydrm.results", "pydrm.testing.conformance"]
+MODULES = [
+    "pydrm",
+    "pydrm.client",
+    "pydrm.config",
+    "pydrm.errors",
+    "pydrm.results",
+    "pydrm.testing",
+    "pydrm.testing.conformance",
+]
 
 
 def test_the_right_uses_are_valid_at_run_time() -> None:
@@ -27,7 +34,7 @@ def test_the_right_uses_are_valid_at_run_time() -> None:
     assert (names["drm"]._config.lease_ttl, names["drm"]._config.quarantine) == (5, 120)
 
 
-@pytest.mark.parametrize("name", LAZY_MODULES + OTHER_MODULES)
+@pytest.mark.parametrize("name", MODULES)
 def test_dir_and_help_list_every_public_name(name: str) -> None:
     module = import_module(name)
     text = pydoc.plain(pydoc.render_doc(module))
@@ -35,14 +42,6 @@ def test_dir_and_help_list_every_public_name(name: str) -> None:
     assert set(module.__all__) <= set(dir(module))
     classes = [one for one in module.__all__ if inspect.isclass(getattr(module, one))]
     assert [one for one in classes if f"class {one}(" not in text] == []
-
-
-@pytest.mark.parametrize("name", LAZY_MODULES)
-def test_type_checkers_import_each_lazy_name_from_the_same_module(name: str) -> None:
-    module = import_module(name)
-    block = next(node for node in ast.parse(inspect.getsource(module)).body if isinstance(node, ast.If))
-
-    assert {alias.name: line.module for line in block.body for alias in line.names} == module._HOMES
 
 
 def test_the_constructor_and_load_agree_on_the_type_of_each_setting() -> None:
