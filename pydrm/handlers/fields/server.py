@@ -29,14 +29,13 @@ from pydrm.handlers.fields.template import (
     template_parts,
 )
 
-# The start of a URL, up to its path.
 _SERVER = re.compile(r"(?:[^/?#]*://)?[^/?#]*")
 # A template whose whole server is one value, which can only choose it.
 _ONE_VALUE = re.compile(r"(?:\w+://)?\{\w+\}(?:[/?]|\Z)")
 _WORD = re.compile(r"[A-Za-z0-9_-]+")
 
-# Browsers and some proxies read a backslash as "/". Sentinel URLs separate their servers with commas. Older patch
-# releases of Python ignore the rest of a host beside brackets.
+# Browsers and some proxies read a backslash as "/". Sentinel URLs separate their servers with commas. A bracket begins
+# an IP address.
 _ENDS_LOGIN = re.compile(r"[/?#\\]")
 _ENDS_NAME = re.compile(r"[/?#\\@:,\[]")
 
@@ -69,6 +68,12 @@ class _Piece(NamedTuple):
 
     text: str
     field: str
+
+
+def server_part(url: str) -> str:
+    """Return the start of *url*, which may be a template, up to its path."""
+    found = _SERVER.match(url)
+    return found[0] if found else ""
 
 
 def check_server(template: str, values: Mapping[str, str], encode: Encode = in_url) -> None:
@@ -104,7 +109,7 @@ def _has_value_in_server(template: str) -> bool:
         for literal, name in template_parts(template):
             before += literal
             if name is not None:
-                return _server(before) == before
+                return server_part(before) == before
     except TemplateError:
         # A custom kind's url need not be a template.
         return False
@@ -134,10 +139,10 @@ def _choosing(pieces: Sequence[_Piece]) -> list[str]:
     choosing, before, count = [], "", 0
     for index, (text, field) in enumerate(pieces):
         if field:
-            if _server(before) != before:
+            if server_part(before) != before:
                 break
             own_text = "".join(later.text for later in pieces[index:] if not later.field)
-            effect = _effect(before, text, _server(before + own_text)[len(before) :], follows_value=count > 0)
+            effect = _effect(before, text, server_part(before + own_text)[len(before) :], follows_value=count > 0)
             count += 1
             if effect is _Effect.CHANGES or count > _VALUES_MAX:
                 raise ChangesServer(field)
@@ -166,7 +171,7 @@ def _effect(before: str, value: str, after: str, *, follows_value: bool) -> _Eff
     # The parts of this host and port on either side of the value, and the value's own part.
     left = before.rpartition("://")[2].rpartition("@")[2].rpartition(",")[2]
     right = after.partition(",")[0]
-    own = _server(value)
+    own = server_part(value)
     ends_host = not right or right.startswith(":")
     is_in_brackets = left.startswith("[") and "]" not in left
     if is_in_brackets or (ends_host and (not left or left.endswith("."))):
@@ -193,8 +198,3 @@ def _effect(before: str, value: str, after: str, *, follows_value: bool) -> _Eff
 
 def _changes_if(condition: object) -> _Effect:
     return _Effect.CHANGES if condition else _Effect.NONE
-
-
-def _server(url: str) -> str:
-    found = _SERVER.match(url)
-    return found[0] if found else ""
