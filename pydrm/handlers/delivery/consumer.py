@@ -42,7 +42,6 @@ class Consumer[T, M: Message](ABC):
 
     Attributes:
         PROPAGATED_ERRORS: The errors of a callback that end the connection; see `MessageCall`.
-        UNUSABLE: The released name of the log event for a message that cannot be used.
         finished: The number of messages that were delivered, skipped or buffered.
         is_delivering: Whether a message or a batch is being delivered. It stays set if that is interrupted.
     """
@@ -63,7 +62,6 @@ class Consumer[T, M: Message](ABC):
 
     LOGGER: ClassVar[logging.Logger]
     PROPAGATED_ERRORS: ClassVar[tuple[type[Exception], ...]] = ()
-    UNUSABLE: ClassVar[str] = "message.undecodable"
 
     def __init__(
         self, hold: Hold, callback: Callback | None, counts: Counts, position_path: PositionFinder | None = None
@@ -297,4 +295,4 @@ class Consumer[T, M: Message](ABC):
             level = logging.WARNING
             self._warned = True
         if self.LOGGER.isEnabledFor(level):
-            self.LOGGER.log(level, text, error, extra=event(self.UNUSABLE, log_fields(self._hold)))
+            self.LOGGER.log(level, text, error, extra=event("message.unusable", log_fields(self._hold)))

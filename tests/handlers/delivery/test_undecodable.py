@@ -132,7 +132,7 @@ async def test_new_connections_repeat_the_warning_once_per_interval(cluster, kin
 
     for _ in range(4):
         await feed.send([b"{"])
-        warnings.append(len(cluster.logged("message.unusable") + cluster.logged("message.undecodable")))
+        warnings.append(len(cluster.logged("message.unusable")))
         feed.connections[-1].close()
         await asyncio.sleep(10)
 
