@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from typing import get_args, get_type_hints
+
 import pytest
 
-from pydrm import InvalidResource, Resource
+from pydrm import HttpPoll, HttpStream, InvalidResource, RedisPubsub, RedisStream, Resource, Webhook, Websocket
 from pydrm.engine import resource_of
 from pydrm.handlers.fields.stored_form import CONVERSIONS
 from pydrm.handlers.fields.table import changed_fields, number_fields
+from pydrm.kinds.described import CommonFields
 from tests.released.definitions import RESOURCES, manager_of_all_kinds
 
 DURATIONS = sorted(
@@ -19,9 +22,24 @@ def stored(**flat):
     return resource_of(manager_of_all_kinds()._builder.definition(Resource.from_dict(flat)))
 
 
-def test_every_number_of_a_built_in_kind_is_converted():
-    # `Resource` converts the weight, and holders convert a close code.
-    assert number_fields() - CONVERSIONS.keys() == {"weight", "close_code"}
+def test_number_fields_stay_the_same():
+    """They decide whether two definitions are equal, and how a source reads its list. Only add new fields."""
+    assert number_fields() == {
+        *("close_code", "count", "give_up_after", "max_bytes", "max_pages", "max_size", "priority", "queue", "weight"),
+        *("disable_after", "idle_timeout", "interval", "jitter", "max_age", "max_fresh", "max_wait", "open_timeout"),
+        *("ping_interval", "ping_timeout", "text_ping_every", "timeout"),
+    }
+
+
+def test_every_number_of_a_built_in_kind_is_a_number_field():
+    numbers = set()
+    for kind in (Websocket, HttpPoll, HttpStream, RedisStream, RedisPubsub, Webhook):
+        for name, hint in (get_type_hints(kind.__init__) | get_type_hints(CommonFields)).items():
+            if {int, float} & {hint, *get_args(hint)}:
+                numbers.add(name)
+
+    # A position may be a number, but 1 and 1.0 are different text in a URL.
+    assert numbers - {"checkpoint_start"} == number_fields()
 
 
 @pytest.mark.parametrize("name", DURATIONS)
