@@ -93,6 +93,8 @@ def streams(bed: Testbed) -> Sides:
 
 
 def feeds(bed: Testbed, side: str, **fields: Any) -> list[Resource]:
+    # Without a start, each feed's first message would also cost a commit, which updates its status.
+    fields["checkpoint_start"] = 0
     url = f"{bed.ws}/{side}?after={{checkpoint}}"
     return [Websocket(f"feed-{n}", url=url, decode="json", ping_interval="off", **fields) for n in range(FEEDS)]
 
