@@ -168,6 +168,17 @@ def test_why_says_how_much_of_a_cooldown_is_left():
     assert why_of(built.state, "r")["remedy"].startswith("g is rate limited for another 500 s;")
 
 
+@pytest.mark.parametrize("command", [PauseResources(("r",)), remove("r"), add("r", url="wss://new")])
+def test_why_names_a_stuck_holder_whatever_began_the_close(command):
+    built = cluster("a", resources=["r"])
+    built.apply(command)
+    report(built, "r", Condition.STUCK, "the handler is still running")
+
+    why = why_of(built.state, "r")
+
+    assert (why["because"], why["remedy"]) == ("a cannot close it: the handler is still running", "stop a")
+
+
 def test_node_without_a_lease_promises_no_retry_on_another_node():
     built = cluster("a", "b", resources=["r"])
     holder = built.state.holder_of("r")
