@@ -27,7 +27,7 @@ from collections.abc import AsyncIterator, Callable
 from aiohttp import web
 
 from pydrm import HttpPoll, ResourceManager, Webhook, Websocket
-from tests.virtual_time import VirtualHost, VirtualTime
+from tests.support.virtual_time import VirtualHost, VirtualTime
 
 RATE = 10
 

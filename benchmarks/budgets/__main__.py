@@ -23,7 +23,7 @@ from benchmarks.budgets.rows import ROWS
 from benchmarks.budgets.trial import Result, Trial
 from benchmarks.compare.versions import CHECKOUT, install
 from pydrm.testing.ports import Ports
-from tests.servers import PLACES
+from tests.support.servers import PLACES
 
 REJECTED_MAX = 0.03
 _START_GAP_S = 3

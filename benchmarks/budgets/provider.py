@@ -13,7 +13,7 @@ from aiohttp import web
 from benchmarks.budgets.rows import HOST, Row
 from pydrm.testing.ports import Ports
 from tests.handlers.self_signed import SelfSigned
-from tests.servers import nginx
+from tests.support.servers import nginx
 
 
 @dataclass(frozen=True)

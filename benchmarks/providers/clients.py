@@ -12,7 +12,7 @@ from pydrm import HttpPoll, ResourceManager, Webhook, Websocket
 from pydrm.errors import DrmError
 from tests.limited.clients import Naive
 from tests.limited.provider import HOST, now
-from tests.virtual_time import VirtualHost, VirtualTime
+from tests.support.virtual_time import VirtualHost, VirtualTime
 
 # These are pydrm's defaults, and the manual's settings for a long poll.
 _TIMEOUT_S = {"websocket": 10, "poll": 30, "long-poll": 60, "webhook": 15}

@@ -39,7 +39,7 @@ from pydrm.handlers.http.response import HttpResponse, RequestFailed
 from pydrm.handlers.websocket.kind import WebsocketKind
 from pydrm.manager.lifecycle import node
 from tests.limited.provider import now
-from tests.virtual_time import VirtualHost, VirtualTime
+from tests.support.virtual_time import VirtualHost, VirtualTime
 
 _COMMIT_S = 0.004
 _MESSAGE_S = 0.001

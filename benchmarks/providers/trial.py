@@ -30,7 +30,7 @@ from benchmarks.providers.clients import Cluster, EagerNaive
 from benchmarks.providers.provider import Provider, Result
 from tests.limited.clients import LEASE_TTL_S, wait_while
 from tests.limited.provider import now
-from tests.virtual_time import VirtualTime
+from tests.support.virtual_time import VirtualTime
 
 # Ends a trial that is caught in a busy loop.
 _CPU_MAX_S = 120

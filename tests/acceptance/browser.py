@@ -11,7 +11,7 @@ import pytest
 from tests.acceptance.scenario import PATIENCE_S
 from tests.admin.fake_manager import FakeManager
 from tests.cli.served import served
-from tests.servers import needed, program
+from tests.support.servers import needed, program
 
 PATIENCE_MS = 1000 * PATIENCE_S
 

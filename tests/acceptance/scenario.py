@@ -26,7 +26,7 @@ from pydrm.testing.processes import ProcessCluster
 from pydrm.testing.processes.node import PROGRAM, Answer
 from pydrm.testing.witness import Witness
 from tests.acceptance.forks import CODE_AFTER_IMPORTS
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 __all__ = [
     "LEASE_TTL_S",

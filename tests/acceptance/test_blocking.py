@@ -12,7 +12,7 @@ from pydrm import Client
 from pydrm.testing.processes import ProcessCluster
 from pydrm.testing.witness import Witness
 from tests.acceptance.scenario import Scenario, with_app
-from tests.waiting import PATIENCE_S, wait_until
+from tests.support.waiting import PATIENCE_S, wait_until
 
 KINDS = ("ticks", "unguarded", "deaf")
 

@@ -10,7 +10,7 @@ import pytest
 
 from pydrm import Client, Hold, Resource, ResourceManager
 from tests.acceptance.scenario import PATIENCE_S, make_scenario, with_app
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 PROGRAM = with_app("tests.acceptance.test_blocking_callback:set_up")
 

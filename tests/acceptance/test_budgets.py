@@ -8,7 +8,7 @@ from pathlib import Path
 
 from pydrm.testing.diary import Diary
 from tests.acceptance.scenario import Scenario, make_scenario
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 GROUP = "127.0.0.1"  # The host of the third party's url.
 RESOURCES = 30

@@ -14,7 +14,7 @@ from pydrm.core.state.records.resource import Resource
 from pydrm.testing.processes import ProcessCluster
 from tests.acceptance.quotes import Asked, Quotes
 from tests.acceptance.scenario import LEASE_TTL_S
-from tests.waiting import PATIENCE_S, wait_until
+from tests.support.waiting import PATIENCE_S, wait_until
 
 RETRY_AFTER_S = 4
 HEARD_S = 1.0  # what is on its way by then, or not known to all, may still come

@@ -25,8 +25,8 @@ import pytest
 from pydrm.testing.processes import ProcessCluster
 from tests.acceptance.freezing import freeze_between_callbacks
 from tests.acceptance.scenario import LEASE_TTL_S, spaced, with_app
-from tests.servers import mosquitto, postgres
-from tests.waiting import PATIENCE_S, wait_until
+from tests.support.servers import mosquitto, postgres
+from tests.support.waiting import PATIENCE_S, wait_until
 
 COUNT = 3
 PAUSE_S = 0.05

@@ -19,8 +19,8 @@ from pydrm.testing.ports import Ports
 from pydrm.testing.processes import ProcessCluster
 from tests.acceptance.scenario import LONG_TTL_S, with_app
 from tests.matrix.third_party import SIGNING_KEY
-from tests.servers import redis_server
-from tests.waiting import PATIENCE_S, wait_until
+from tests.support.servers import redis_server
+from tests.support.waiting import PATIENCE_S, wait_until
 
 FEEDS = ["socket", "stream", "poll", "entries", "channel"]
 

@@ -18,8 +18,8 @@ from examples.django_inbox.provider import Provider
 from pydrm import Client
 from pydrm.testing.ports import Ports
 from tests.docs.pages import ROOT
-from tests.example_logs.checked import without_warnings
-from tests.waiting import PATIENCE_S, until
+from tests.support.example_logs.checked import without_warnings
+from tests.support.waiting import PATIENCE_S, until
 
 EXAMPLE = ROOT / "examples" / "django_inbox"
 ENVIRONMENT = {

@@ -8,7 +8,7 @@ from aiohttp.test_utils import RawTestServer
 
 from tests.acceptance import enum_app
 from tests.acceptance.web_server import Server
-from tests.waiting import until
+from tests.support.waiting import until
 
 # The header of a shop's connection, and the event that its webhook gets.
 EXPECTED = ("eu", {"type": "orders.created", "place": "eu/5"})

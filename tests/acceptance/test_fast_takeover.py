@@ -26,9 +26,9 @@ from pydrm.testing.witness import Witness
 from tests.acceptance.forks import CODE_AFTER_IMPORTS
 from tests.acceptance.scenario import LEASE_TTL_S, LONG_TTL_S, Scenario, with_app
 from tests.acceptance.secured_cluster import SecuredCluster
-from tests.certificates import Certificates
-from tests.namespaces import Namespace
-from tests.waiting import PATIENCE_S, wait_until
+from tests.support.certificates import Certificates
+from tests.support.namespaces import Namespace
+from tests.support.waiting import PATIENCE_S, wait_until
 
 pytestmark = pytest.mark.skipif(bool(KernelNotices().unsupported), reason="this kernel does not sign TCP segments")
 

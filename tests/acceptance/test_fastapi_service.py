@@ -18,8 +18,8 @@ from typing import Any
 import pytest
 
 from pydrm.testing.ports import Ports
-from tests.example_logs.checked import without_warnings
-from tests.waiting import wait_until
+from tests.support.example_logs.checked import without_warnings
+from tests.support.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]
 PATIENCE_S = 60.0

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.acceptance.forks import CODE_AFTER_IMPORTS, Forks
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 # A signal that arrives right before a blocking call doesn't interrupt that call. With this module, no signal does.
 LATE_SIGNALS = """

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.acceptance.scenario import make_scenario
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 
 @pytest.mark.parametrize("role", ["follower", "leader"])

@@ -16,7 +16,7 @@ from pydrm.testing.processes import ProcessCluster
 from tests.acceptance.freezing import freeze_between_callbacks
 from tests.acceptance.quotes import Asked, Quotes
 from tests.acceptance.scenario import LEASE_TTL_S, with_app
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 PROGRAM = with_app("tests.acceptance.quotes_app:set_up")
 

@@ -10,7 +10,7 @@ import pytest
 from tests.acceptance.acknowledged import Clients, Ledger
 from tests.acceptance.disk_image import mounted_image
 from tests.acceptance.scenario import Scenario, make_scenario
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 WORK_S = 2.0
 

@@ -11,7 +11,7 @@ from pydrm.client.client import Client
 from pydrm.errors import Unavailable
 from pydrm.results import HistoryEntry
 from tests.acceptance.scenario import Scenario, make_scenario
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 
 def histories(scenario: Scenario) -> list[list[HistoryEntry]]:

@@ -19,8 +19,8 @@ from pydrm.testing.ports import Ports
 from tests.acceptance.editor import Editor
 from tests.acceptance.quotes import Quotes
 from tests.acceptance.scenario import LEASE_TTL_S, Scenario, make_scenario, with_app
-from tests.servers import redis_server
-from tests.waiting import PATIENCE_S, wait_until
+from tests.support.servers import redis_server
+from tests.support.waiting import PATIENCE_S, wait_until
 
 PROGRAM = with_app("tests.acceptance.ordinary_app:set_up")
 SETTINGS = {"stall_timeout": 5}

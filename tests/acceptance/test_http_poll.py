@@ -17,8 +17,8 @@ import attrs
 
 from pydrm.testing.processes import ProcessCluster
 from tests.acceptance.scenario import LEASE_TTL_S, spaced
-from tests.servers import nginx
-from tests.waiting import PATIENCE_S, wait_until
+from tests.support.servers import nginx
+from tests.support.waiting import PATIENCE_S, wait_until
 
 INTERVAL_S = 6.0
 SOONER_S = 2.0  # than the interval less the tenth by which a poller finds back to its phase; a busy machine is late

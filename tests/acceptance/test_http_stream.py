@@ -18,8 +18,8 @@ from pydrm.testing.ports import Ports
 from pydrm.testing.processes import ProcessCluster
 from tests.acceptance.json_lines import JsonLines
 from tests.acceptance.scenario import LEASE_TTL_S, LONG_TTL_S, spaced, with_app
-from tests.servers import nginx, program, running
-from tests.waiting import PATIENCE_S, wait_until
+from tests.support.servers import nginx, program, running
+from tests.support.waiting import PATIENCE_S, wait_until
 
 HERE = Path(__file__).parent
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.acceptance.scenario import LEASE_TTL_S, LONG_TTL_S, MANY, Scenario, make_scenario
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 
 @pytest.mark.parametrize("role", ["follower", pytest.param("leader", marks=pytest.mark.smoke)])

@@ -12,7 +12,7 @@ import pytest
 from pydrm.testing.processes.node import NodeProcess
 from tests.acceptance.acknowledged import Clients, Ledger
 from tests.acceptance.scenario import Scenario, make_scenario
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 CYCLES = 200 if os.environ.get("PYDRM_ACCEPTANCE") == "long" else 12
 CYCLES_BETWEEN_RESTS = 4

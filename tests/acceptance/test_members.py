@@ -6,7 +6,7 @@ import time
 from pathlib import Path
 
 from tests.acceptance.scenario import Scenario, make_scenario
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 RESOURCES = 60
 

@@ -8,7 +8,7 @@ from pydrm import Resource
 from tests.acceptance.browser import node, page, tab
 from tests.admin.fake_manager import FakeManager
 from tests.cli.served import served
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 __all__ = ["node", "page", "tab"]
 

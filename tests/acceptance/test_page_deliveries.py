@@ -12,7 +12,7 @@ from pydrm.results import Retried, WebhookBacklog
 from tests.acceptance.browser import node, page, tab
 from tests.admin.fake_manager import FakeManager
 from tests.cli.served import served
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 __all__ = ["node", "page", "tab"]
 

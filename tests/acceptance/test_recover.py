@@ -6,7 +6,7 @@ from pathlib import Path
 
 from pydrm.testing.processes.node import run_cli
 from tests.acceptance.scenario import LEASE_TTL_S, make_scenario
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 RESOURCES = 30
 

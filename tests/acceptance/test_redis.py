@@ -22,8 +22,8 @@ from pydrm.testing.processes import ProcessCluster
 from tests.acceptance.freezing import freeze_between_callbacks
 from tests.acceptance.json_lines import JsonLines
 from tests.acceptance.scenario import LEASE_TTL_S, spaced, with_app
-from tests.servers import Server, redis_server
-from tests.waiting import PATIENCE_S
+from tests.support.servers import Server, redis_server
+from tests.support.waiting import PATIENCE_S
 
 RESOURCES = 12
 PAUSE_S = 0.02

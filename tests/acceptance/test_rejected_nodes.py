@@ -12,7 +12,7 @@ import pytest
 
 from pydrm.system.address import split_address
 from tests.acceptance.scenario import LEASE_TTL_S, Scenario, make_scenario
-from tests.waiting import PATIENCE_S, wait_until
+from tests.support.waiting import PATIENCE_S, wait_until
 
 GROWTH_BYTES_MAX = 48 * 1024 * 1024
 BARRAGE_S = 6.0

@@ -27,7 +27,7 @@ from tests.acceptance import name_server
 from tests.acceptance.forks import CODE_AFTER_IMPORTS
 from tests.acceptance.scenario import LONG_TTL_S, ROOT
 from tests.acceptance.web_server import PRELOADED, Server
-from tests.waiting import PATIENCE_S, poll_interval
+from tests.support.waiting import PATIENCE_S, poll_interval
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs more loopback addresses than 127.0.0.1")
 

@@ -17,7 +17,7 @@ from tests.acceptance.forks import CODE_AFTER_IMPORTS
 from tests.acceptance.scenario import LEASE_TTL_S, PATIENCE_S, ROOT, with_app
 from tests.handlers.http_poll.providers import POLLS, Providers, iso_time_of, poll_fields
 from tests.released.history import unpack_release
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 APP = "tests.acceptance.paging_app:set_up"
 # The last release without `{checkpoint}` in polls.

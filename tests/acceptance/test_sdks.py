@@ -24,8 +24,8 @@ from aiohttp import web
 from pydrm.client.client import Client
 from pydrm.testing.processes import ProcessCluster
 from tests.acceptance.scenario import with_app
-from tests.servers import mosquitto, postgres
-from tests.waiting import PATIENCE_S
+from tests.support.servers import mosquitto, postgres
+from tests.support.waiting import PATIENCE_S
 
 GUARDED = ("prices", "lines", "sensors", "orders")
 

@@ -11,7 +11,7 @@ import pytest
 
 from pydrm.testing.processes import links
 from tests.acceptance.scenario import Scenario, make_scenario
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 GROWTH = 0.3  # seconds of delay per second
 

@@ -19,7 +19,7 @@ import pytest
 from pydrm.client.client import Client
 from tests.acceptance.scenario import LEASE_TTL_S, Scenario, make_scenario, spaced, with_app
 from tests.sources.nginx import Nginx
-from tests.waiting import PATIENCE_S, wait_until
+from tests.support.waiting import PATIENCE_S, wait_until
 
 POLL_S = 0.5
 

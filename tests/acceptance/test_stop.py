@@ -6,7 +6,7 @@ import signal
 from pathlib import Path
 
 from tests.acceptance.scenario import LONG_TTL_S, MANY, make_scenario
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 
 def test_stopped_node_hands_over_its_resources_one_by_one(tmp_path: Path, rounds: range) -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from pydrm.testing.processes import ProcessCluster
 from tests.acceptance.scenario import LONG_TTL_S
-from tests.waiting import PATIENCE_S, wait_until
+from tests.support.waiting import PATIENCE_S, wait_until
 
 
 def test_voter_is_not_ready_until_it_reaches_the_other_voters(tmp_path, monkeypatch):

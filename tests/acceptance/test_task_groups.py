@@ -6,7 +6,7 @@ import threading
 from pydrm import Client, Resource
 from pydrm.testing.processes import ProcessCluster
 from tests.acceptance.scenario import LONG_TTL_S, PATIENCE_S, with_app
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 
 def test_rejected_login_is_not_repeated_and_its_reason_is_shown(tmp_path):

@@ -16,7 +16,7 @@ from pydrm.testing.processes.node import NodeProcess, run_cli
 from pydrm.testing.witness import Witness
 from tests.acceptance.scenario import LEASE_TTL_S, Scenario
 from tests.acceptance.secured_cluster import SecuredCluster
-from tests.waiting import PATIENCE_S, wait_until
+from tests.support.waiting import PATIENCE_S, wait_until
 
 DAY = timedelta(days=1)
 

@@ -13,7 +13,7 @@ import pytest
 
 from pydrm.testing.processes.node import NodeProcess
 from tests.acceptance.scenario import LONG_TTL_S, make_scenario
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 
 def served_by(server: str, *options: str) -> Sequence[str]:

@@ -13,7 +13,7 @@ from pydrm.client.client import Client
 from pydrm.errors import DrmError
 from tests.acceptance.hooks import SECRET, Hooks
 from tests.acceptance.scenario import Scenario, make_scenario
-from tests.waiting import PATIENCE_S, wait_until
+from tests.support.waiting import PATIENCE_S, wait_until
 
 SUBSCRIPTIONS = [f"hook-{number}" for number in range(6)]
 

@@ -23,7 +23,7 @@ from tests.acceptance.feed import Feed
 from tests.acceptance.freezing import freeze_between_callbacks
 from tests.acceptance.json_lines import JsonLines
 from tests.acceptance.scenario import spaced, with_app
-from tests.waiting import PATIENCE_S, wait_until
+from tests.support.waiting import PATIENCE_S, wait_until
 
 LEASE_TTL_S = 2.0
 RESOURCES = [f"r{number}" for number in range(6)]

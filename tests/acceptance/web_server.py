@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from tests.waiting import poll_interval
+from tests.support.waiting import poll_interval
 
 ROOT = Path(__file__).parents[2]
 PATIENCE_S = 100.0

@@ -18,8 +18,8 @@ from pydrm.config import Config
 from pydrm.testing.ports import Ports
 from tests.admin.fake_manager import FakeManager
 from tests.admin.requests import status_of
-from tests.certificates import Certificates
 from tests.cli.served import served
+from tests.support.certificates import Certificates
 
 
 def token_file(directory: Path, *tokens: str) -> Path:

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 # Each collection lets the other threads run, as any finalizer may. Their frames keep being freed.
 BUSY_PROCESS = """

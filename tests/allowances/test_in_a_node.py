@@ -28,7 +28,7 @@ from pydrm.system.file_limit import file_limit
 from pydrm.system.threads import Pool
 from pydrm.testing.simulation.publishing import SECRET
 from tests.real_kinds.cluster import with_cluster
-from tests.waiting import until, wait_until
+from tests.support.waiting import until, wait_until
 
 each_ending = pytest.mark.parametrize("ending", ["returns", "raises", "hangs"])
 

@@ -8,7 +8,7 @@ import pytest
 
 from benchmarks.peers.servers import find_postgres
 from tests.docs.pages import ROOT
-from tests.servers import program
+from tests.support.servers import program
 
 pytestmark = [pytest.mark.slow, pytest.mark.linux]
 

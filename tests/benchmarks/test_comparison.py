@@ -15,8 +15,8 @@ from benchmarks.compare.third_party import Channel
 from benchmarks.compare.versions import install
 from pydrm.handlers.built_in import _CLASSES
 from tests.released.history import ROOT, unpack_release
-from tests.servers import program
-from tests.waiting import until
+from tests.support.servers import program
+from tests.support.waiting import until
 
 FEEDS = [feed for row in ROWS for feed in row.feeds]
 

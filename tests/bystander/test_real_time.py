@@ -27,8 +27,8 @@ from tests.bystander.provider import kind_of
 from tests.bystander.troubles import hang
 from tests.bystander.world import CALLBACK_KINDS, KINDS, Trouble, World
 from tests.real_kinds.cluster import Cluster
-from tests.servers import redis_server
-from tests.waiting import PATIENCE_S, SteadyClock, until
+from tests.support.servers import redis_server
+from tests.support.waiting import PATIENCE_S, SteadyClock, until
 
 HOST = "127.0.0.1"
 # The lease is long enough for a busy machine. Without fast takeover, a failover would take that long too.

@@ -19,7 +19,7 @@ import attrs
 from pydrm import Resource, ResourceManager
 from tests.bystander.provider import Provider, is_troubled
 from tests.matrix.third_party import SIGNING_KEY
-from tests.virtual_time import VirtualHost
+from tests.support.virtual_time import VirtualHost
 
 HTTP_KINDS = ("websocket", "http_stream", "http_poll", "webhook", "source.http", "custom")
 KINDS = (*HTTP_KINDS, "redis_pubsub", "redis_stream")

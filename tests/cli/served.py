@@ -11,7 +11,7 @@ from pathlib import Path
 
 from pydrm.admin import AdminServer
 from tests.admin.fake_manager import FakeManager
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 
 @contextlib.contextmanager

@@ -13,7 +13,7 @@ import pytest
 
 import pydrm
 from pydrm.cli.systemd import keep_alive, notify
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ import inspect
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 PARTS = ("applied", "budgets", "replicas", "settings", "voters", "webhooks")
 

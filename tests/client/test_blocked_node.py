@@ -11,7 +11,7 @@ import pytest
 from pydrm import Client, Resource, ResourceManager
 from pydrm.testing.background import Background
 from pydrm.testing.ports import Ports
-from tests.waiting import PATIENCE_S, wait_until
+from tests.support.waiting import PATIENCE_S, wait_until
 
 
 async def job(hold):

@@ -11,7 +11,7 @@ import pytest
 from pydrm import Client, Hold, Resource, ResourceManager, Unavailable
 from pydrm.admin import AdminServer
 from pydrm.testing.ports import Ports
-from tests.waiting import PATIENCE_S, until
+from tests.support.waiting import PATIENCE_S, until
 
 
 def manager(received: list[str | bytes], may_return: asyncio.Event) -> ResourceManager:

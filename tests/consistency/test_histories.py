@@ -14,9 +14,9 @@ from tests.consistency import plants
 from tests.consistency.history import Outcome
 from tests.consistency.runs import record
 from tests.released.stored_cluster import RELEASES
-from tests.seeds import scaled, seeds
 from tests.simulation import plants as simulator_plants
 from tests.simulation.releases import Release
+from tests.support.seeds import scaled, seeds
 
 pytestmark = [pytest.mark.slow, pytest.mark.pure]
 

@@ -11,7 +11,7 @@ from tests.docs import three_nodes
 from tests.docs.pages import blocks
 from tests.handlers.self_signed import SelfSigned
 from tests.real_kinds.cluster import with_cluster
-from tests.waiting import until
+from tests.support.waiting import until
 
 [CODE] = [block.code for block in blocks("python") if "def write_certificates" in block.code]
 WEBHOOK = {"topics": "t", "secret": "whsec_" + "A" * 32, "allow": ["127.0.0.1/32"], "retry_schedule": [1] * 50}

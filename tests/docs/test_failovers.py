@@ -18,8 +18,8 @@ import pytest
 
 from tests.docs.pages import ROOT
 from tests.docs.postgres_app import Admin
-from tests.servers import postgres
-from tests.waiting import PATIENCE_S, until
+from tests.support.servers import postgres
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.parametrize("recipe", ["sql", "runnode"], ids=["sql", "django"])
 

@@ -16,8 +16,8 @@ from pydrm.testing.ports import Ports
 from pydrm.text import doc_pages
 from tests.docs.included import EXAMPLE, renewed, sections
 from tests.docs.pages import FENCE, INCLUDING_PAGE
-from tests.servers import postgres, program
-from tests.waiting import PATIENCE_S
+from tests.support.servers import postgres, program
+from tests.support.waiting import PATIENCE_S
 
 TEXT = INCLUDING_PAGE.read_text()
 

@@ -14,7 +14,7 @@ from pydrm import Permanent, Reconnect, Temporary
 from pydrm.integrations.oauth import OAuth, Token
 from tests.docs.pages import ROOT, blocks, imported_by
 from tests.docs.postgres_app import code_with, node
-from tests.servers import postgres
+from tests.support.servers import postgres
 
 pytestmark = pytest.mark.anyio
 

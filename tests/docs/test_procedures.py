@@ -24,7 +24,7 @@ from pydrm.engine.disk.local_disk import LocalDisk
 from pydrm.testing.ports import Ports
 from tests.docs.pages import FENCE, ROOT
 from tests.engine.loops import on_a_loop
-from tests.waiting import PATIENCE_S, until
+from tests.support.waiting import PATIENCE_S, until
 
 
 @pytest.fixture(autouse=True)

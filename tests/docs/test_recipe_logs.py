@@ -12,7 +12,7 @@ from opentelemetry import trace
 
 from pydrm import Websocket
 from tests.docs.recipes import Server, recipe
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def test_log_lines_and_spans_name_the_resource(

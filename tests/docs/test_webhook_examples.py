@@ -20,7 +20,7 @@ from tests.docs.pages import blocks
 from tests.docs.recipes import Server, recipe
 from tests.handlers.webhook.deliveries import SECRET, delivered, hook, run, verified
 from tests.handlers.webhook.receiver import Receiver
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 async def run_block(containing, page, receiver):

@@ -33,7 +33,7 @@ from pydrm.admin import AdminServer
 from pydrm.cli.main import main
 from pydrm.testing.ports import Ports
 from tests.docs.pages import ROOT, Block, blocks
-from tests.virtual_time import VirtualHost, VirtualTime
+from tests.support.virtual_time import VirtualHost, VirtualTime
 
 DEMO = "pydrm demo"
 COMMAND = re.compile(r"^\$ (.+)\n", re.MULTILINE)

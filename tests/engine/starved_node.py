@@ -17,7 +17,7 @@ import sys
 
 from pydrm.engine.links.frames import Vote
 from tests.engine.peers import Peer, running
-from tests.waiting import until
+from tests.support.waiting import until
 
 STARVED_S = 3.0
 

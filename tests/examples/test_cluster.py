@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from pydrm import Client
-from tests.example_logs.checked import without_warnings
-from tests.waiting import PATIENCE_S
+from tests.support.example_logs.checked import without_warnings
+from tests.support.waiting import PATIENCE_S
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 

@@ -13,8 +13,8 @@ import pytest
 from pydrm.testing.ports import Ports
 from pydrm.testing.witness import Witness
 from tests.deploy.printed import DEPLOY
-from tests.example_logs.checked import without_warnings
-from tests.waiting import PATIENCE_S, wait_until
+from tests.support.example_logs.checked import without_warnings
+from tests.support.waiting import PATIENCE_S, wait_until
 
 
 @pytest.mark.slow

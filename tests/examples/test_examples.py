@@ -19,10 +19,10 @@ from examples.mqtt import hold_mqtt
 from examples.postgres_listen import hold_listen
 from pydrm import Resource, Temporary
 from pydrm.testing.ports import Ports
-from tests.example_logs.checked import without_warnings
-from tests.libraries import client_library
-from tests.servers import mosquitto, postgres
-from tests.waiting import PATIENCE_S, until
+from tests.support.example_logs.checked import without_warnings
+from tests.support.libraries import client_library
+from tests.support.servers import mosquitto, postgres
+from tests.support.waiting import PATIENCE_S, until
 
 ROOT = Path(__file__).parents[2]
 

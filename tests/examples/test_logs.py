@@ -13,9 +13,9 @@ import pytest
 from examples.linked_accounts.provider import Provider
 from pydrm.testing.ports import Ports
 from tests.docs.pages import ROOT
-from tests.example_logs.checked import without_warnings
-from tests.servers import postgres
-from tests.waiting import PATIENCE_S, until
+from tests.support.example_logs.checked import without_warnings
+from tests.support.servers import postgres
+from tests.support.waiting import PATIENCE_S, until
 
 EXAMPLES = ROOT / "examples"
 

@@ -16,8 +16,8 @@ from examples.market_data.demo import NODES, Demo
 from pydrm import Client, Temporary
 from pydrm.testing.ports import Ports
 from tests.docs.pages import ROOT
-from tests.example_logs.checked import without_warnings
-from tests.waiting import PATIENCE_S, until
+from tests.support.example_logs.checked import without_warnings
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.slow
 

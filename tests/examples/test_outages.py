@@ -19,8 +19,8 @@ from websockets.asyncio.server import serve
 from examples import events, exchange, first_manager, lines, minutely, nightly, ticker
 from pydrm import Resource, ResourceManager
 from pydrm.testing.ports import Ports
-from tests.libraries import client_library
-from tests.virtual_time import VirtualHost, VirtualTime
+from tests.support.libraries import client_library
+from tests.support.virtual_time import VirtualHost, VirtualTime
 
 OUTAGE_S = 150
 

@@ -17,8 +17,8 @@ from pydrm import Resource, ResourceManager
 from tests.docs.pages import ROOT
 from tests.docs.three_nodes import RealCluster, all_open, start_three, until
 from tests.real_kinds.cluster import with_cluster
-from tests.servers import mosquitto, postgres
-from tests.waiting import PATIENCE_S
+from tests.support.servers import mosquitto, postgres
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.slow
 

@@ -26,8 +26,8 @@ from pydrm import (
 from pydrm.admin import AdminServer
 from pydrm.testing.third_party import ThirdParty
 from tests.handlers.http_server import site
-from tests.servers import redis_server
-from tests.waiting import PATIENCE_S, poll_interval, until
+from tests.support.servers import redis_server
+from tests.support.waiting import PATIENCE_S, poll_interval, until
 
 SECRET = "whsec_" + "A" * 32
 

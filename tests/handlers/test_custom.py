@@ -21,8 +21,8 @@ from pydrm.errors import ConfigurationError, Fenced, InvalidResource
 from pydrm.handlers.custom import kind_of
 from pydrm.system.clock import SystemClock
 from pydrm.testing.held.handle import Held
-from tests.virtual_time import VirtualTime, run_with_virtual_clock
-from tests.waiting import until
+from tests.support.virtual_time import VirtualTime, run_with_virtual_clock
+from tests.support.waiting import until
 
 RESOURCE = Resource("r1", kind="mqtt", topic="t")
 

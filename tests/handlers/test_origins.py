@@ -11,7 +11,7 @@ from pydrm.handlers.http_stream.kind import HttpStreamKind
 from pydrm.handlers.websocket.kind import WebsocketKind
 from pydrm.testing.held.handle import Held
 from tests.handlers.blocking.feed import feed
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 async def first_fault(kind, resource):

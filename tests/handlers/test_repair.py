@@ -20,8 +20,8 @@ from pydrm.handlers.webhook import judge
 from pydrm.handlers.websocket import failures
 from pydrm.system.backoff import Backoff
 from tests.handlers.http_server import site
-from tests.servers import redis_server
-from tests.waiting import until
+from tests.support.servers import redis_server
+from tests.support.waiting import until
 
 HOUR_S = 3600.0
 WEBHOOK = {"topics": "orders", "secret": "whsec_" + "A" * 32, "allow": ["127.0.0.0/8"]}

@@ -5,7 +5,7 @@ from __future__ import annotations
 from aiohttp import web
 
 from pydrm import ResourceManager
-from tests.virtual_time import VirtualHost, VirtualTime
+from tests.support.virtual_time import VirtualHost, VirtualTime
 
 
 def run(scenario, respond, **settings):

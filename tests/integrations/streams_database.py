@@ -5,7 +5,7 @@ import contextlib
 import psycopg
 
 from tests.docs.postgres_app import Admin
-from tests.servers import pgbouncer, postgres
+from tests.support.servers import pgbouncer, postgres
 
 SCHEMA = """
 drop schema public cascade; create schema public; grant all on schema public to app;

@@ -24,7 +24,7 @@ from pydrm.integrations.postgres.backlog_rows import BacklogRows
 from pydrm.manager.api.offload import Offload
 from tests.integrations.streams_database import new_tables, servers
 from tests.real_kinds.receiver import Receiver
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 

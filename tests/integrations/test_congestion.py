@@ -20,9 +20,9 @@ from pydrm.integrations.postgres import Database
 from tests.docs.grants import TABLE
 from tests.docs.postgres_app import Admin
 from tests.integrations.strict_provider import Provider
-from tests.seeds import seeds
-from tests.servers import postgres
-from tests.waiting import PATIENCE_S, until
+from tests.support.seeds import seeds
+from tests.support.servers import postgres
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.anyio]
 

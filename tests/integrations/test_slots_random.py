@@ -18,7 +18,7 @@ import pytest
 from pydrm.integrations._priority import Level, Priority
 from pydrm.integrations.postgres.slots import SHARED, Slots
 from tests.integrations.virtual_pool import Mix, run
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 
 pytestmark = pytest.mark.costly
 

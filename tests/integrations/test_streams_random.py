@@ -15,7 +15,7 @@ import pytest
 from pydrm import Hold, Permanent, Reconnect, Temporary
 from pydrm.integrations.postgres import Database, Streams, discards, progress, row, streams
 from tests.integrations.streams_database import WAITING, new_tables, servers
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.anyio]
 

@@ -13,8 +13,8 @@ import time
 from pathlib import Path
 from typing import Any
 
-from tests.namespaces import Namespace
-from tests.waiting import wait_until
+from tests.support.namespaces import Namespace
+from tests.support.waiting import wait_until
 
 __all__ = ["API_PORT", "HOST", "PROGRAMS", "SERVICE_SUBNET", "ControlPlane"]
 

@@ -25,7 +25,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from tests.kubernetes.control_plane import HOST
-from tests.namespaces import Namespace
+from tests.support.namespaces import Namespace
 
 if TYPE_CHECKING:
     from tests.kubernetes.lab import Lab

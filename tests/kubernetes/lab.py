@@ -18,7 +18,7 @@ import pytest
 
 from tests.kubernetes.control_plane import API_PORT, PROGRAMS, ControlPlane
 from tests.kubernetes.kubelet import Kubelet
-from tests.namespaces import Namespace
+from tests.support.namespaces import Namespace
 
 __all__ = ["Lab", "started_lab"]
 

@@ -18,7 +18,7 @@ from benchmarks.providers.case import Case
 from pydrm import HttpPoll, ResourceManager, Websocket
 from tests.limited.clients import wait_while
 from tests.limited.provider import HOST, Meter, now
-from tests.virtual_time import VirtualHost, VirtualTime
+from tests.support.virtual_time import VirtualHost, VirtualTime
 
 GROUP = "vendor"
 

@@ -19,7 +19,7 @@ from pydrm.handlers.websocket.kind import error_for
 from pydrm.testing.ports import Ports
 from tests.agent.agent_cluster import Actor, AgentCluster
 from tests.limited.provider import HOST, now
-from tests.virtual_time import VirtualHost
+from tests.support.virtual_time import VirtualHost
 
 # The defaults of a node.
 LEASE_TTL_S = 3

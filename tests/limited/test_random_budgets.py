@@ -21,7 +21,7 @@ import pytest
 from pydrm.config.budget_limits import LIMITS
 from tests.limited.budgeted import GROUP, polls, run, websockets
 from tests.limited.provider import Bucket, now
-from tests.seeds import scaled
+from tests.support.seeds import scaled
 
 # The accuracy of a rate that docs/rate-limits.md states: the excess of each node, in any interval.
 RATE_EXCESS_PER_NODE = 1

@@ -14,7 +14,7 @@ from random import Random
 from tests.agent.agent_cluster import VirtualLoop
 from tests.limited.clients import EVEN_AFTER_S, Agents, Nodes, wait_while
 from tests.limited.provider import Provider, now
-from tests.virtual_time import VirtualTime
+from tests.support.virtual_time import VirtualTime
 
 
 @dataclass(frozen=True)

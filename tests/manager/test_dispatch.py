@@ -14,8 +14,8 @@ import pytest
 
 from pydrm import ClusterRefused, ConfigurationError, Hold, Message, Resource, ResourceManager, Unavailable
 from pydrm.manager.dispatch import seconds_of
+from tests.support.waiting import PATIENCE_S, until
 from tests.system.child import in_child
-from tests.waiting import PATIENCE_S, until
 
 
 def manager(**options: Any) -> ResourceManager:

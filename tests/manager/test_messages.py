@@ -8,7 +8,7 @@ import pytest
 from websockets.asyncio.server import ServerConnection, serve
 
 from pydrm import Fenced, Message, Resource, ResourceManager
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 async def feed(connection: ServerConnection) -> None:

@@ -8,7 +8,7 @@ import pytest
 from pydrm import HttpPoll, InvalidResource, Resource, ResourceManager, Websocket
 from pydrm.testing.ports import Ports
 from tests.real_kinds.cluster import with_cluster
-from tests.virtual_time import VirtualHost
+from tests.support.virtual_time import VirtualHost
 
 
 async def on_trade(message):

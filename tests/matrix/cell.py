@@ -17,7 +17,7 @@ from pydrm import DrmError, Permanent, Resource, ResourceManager, log_context
 from pydrm.testing.ports import Ports
 from tests.matrix.sites import MESSAGE
 from tests.matrix.third_party import ThirdParty
-from tests.virtual_time import VirtualHost, VirtualTime
+from tests.support.virtual_time import VirtualHost, VirtualTime
 
 CLOSE_S, DRAIN_S = 5, 8
 STEP_S = 0.25

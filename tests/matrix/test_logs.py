@@ -25,7 +25,7 @@ from pydrm.testing.ports import Ports
 from tests.matrix.sites import CALLBACKS, SITES
 from tests.matrix.third_party import RETRY_AFTER_S, SIGNING_KEY, ThirdParty
 from tests.real_kinds.cluster import run
-from tests.seeds import scaled
+from tests.support.seeds import scaled
 
 pytestmark = pytest.mark.slow
 

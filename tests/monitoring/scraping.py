@@ -10,7 +10,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from pydrm import ResourceManager
-from tests.waiting import poll_interval
+from tests.support.waiting import poll_interval
 
 PATIENCE_S = 30
 

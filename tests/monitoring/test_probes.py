@@ -22,8 +22,8 @@ from starlette.routing import Mount
 from pydrm import DiskFailed, InvalidResource, Resource, ResourceManager
 from pydrm.monitoring.probes import Health, Probes
 from pydrm.testing.ports import Ports
-from tests.small_disk import run_on_small_disk
-from tests.waiting import until
+from tests.support.small_disk import run_on_small_disk
+from tests.support.waiting import until
 
 PATIENCE_S = 30
 

@@ -19,9 +19,9 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from tests.kubernetes.control_plane import HOST, SERVICE_SUBNET, ControlPlane
-from tests.namespaces import Namespace
 from tests.platforms.feeds import eventually
 from tests.platforms.prepared import missing, prepared
+from tests.support.namespaces import Namespace
 
 __all__ = ["SANDBOX_IMAGE", "Cluster", "Machine", "requirements", "started_cluster"]
 

@@ -26,7 +26,7 @@ from tests.acceptance.scenario import make_scenario
 from tests.docs.pages import ROOT
 from tests.monitoring.dashboard import PANELS, expression, is_instant
 from tests.platforms.prepared import missing
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 RESOURCES = 12
 # The nodes must keep their leases on a busy machine, because the test counts the moves.

@@ -12,7 +12,7 @@ from aiohttp import web
 
 from pydrm import ResourceManager
 from pydrm.testing.ports import Ports
-from tests.virtual_time import VirtualHost, VirtualTime
+from tests.support.virtual_time import VirtualHost, VirtualTime
 
 
 def run(scenario, *arguments):

@@ -20,9 +20,9 @@ from tests.real_kinds.cluster import run
 from tests.real_kinds.outbox import Outbox
 from tests.real_kinds.server import Server
 from tests.real_kinds.trace import Trace
-from tests.seeds import seeds
 from tests.simulation import plants
-from tests.virtual_time import VirtualHost
+from tests.support.seeds import seeds
+from tests.support.virtual_time import VirtualHost
 
 pytestmark = pytest.mark.slow
 

@@ -26,7 +26,7 @@ from pydrm.manager import definitions
 from pydrm.sources.http.secret import names_secret
 from pydrm.testing.ports import Ports
 from tests.real_kinds.cluster import with_cluster
-from tests.waiting import until
+from tests.support.waiting import until
 
 KEY = "whsec_" + "A" * 32
 HTTP = ("url", "headers", "body", "proxy")

@@ -45,7 +45,7 @@ from tests.released.stored_cluster import (
     shown,
     stage,
 )
-from tests.waiting import until
+from tests.support.waiting import until
 
 # So that little data has all there is on a disk: a snapshot, and a log of several segments after it.
 SNAPSHOT_AFTER_BYTES = 24 * 1024

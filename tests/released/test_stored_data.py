@@ -42,8 +42,8 @@ from tests.released.stored_cluster import (
     shown,
     stage,
 )
-from tests.servers import redis_server
-from tests.waiting import SteadyLoop, until
+from tests.support.servers import redis_server
+from tests.support.waiting import SteadyLoop, until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="elsewhere loopback has one address")
 

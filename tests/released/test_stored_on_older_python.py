@@ -10,7 +10,7 @@ from standardwebhooks import Webhook
 
 from tests.released.older_python import ARCHIVE, KEYS, WEBHOOKS, node
 from tests.released.stored_cluster import HOOKS, stage
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.mark.slow

@@ -21,7 +21,7 @@ from tests.released.rejected_definitions import (
     node,
 )
 from tests.released.stored_cluster import HOOKS, stage
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="elsewhere loopback has one address")
 

@@ -16,8 +16,8 @@ import nats
 
 from pydrm.testing.ports import Ports
 from tests.sdks.vendors import Vendor
-from tests.servers import PLACES, running
-from tests.waiting import PATIENCE_S
+from tests.support.servers import PLACES, running
+from tests.support.waiting import PATIENCE_S
 
 
 class Nats(Vendor):

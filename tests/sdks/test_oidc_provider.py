@@ -24,8 +24,8 @@ from examples.linked_accounts.provider import Provider
 from pydrm import Client
 from pydrm.testing.ports import Ports
 from tests.docs.pages import ROOT
-from tests.servers import Server, needed, postgres, program, running
-from tests.waiting import PATIENCE_S, poll_interval
+from tests.support.servers import Server, needed, postgres, program, running
+from tests.support.waiting import PATIENCE_S, poll_interval
 
 EXAMPLE = ROOT / "examples/linked_accounts"
 ACCOUNTS = range(1, 7)

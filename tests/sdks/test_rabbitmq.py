@@ -11,9 +11,9 @@ import pytest
 from pydrm import Resource, ResourceManager
 from pydrm.testing.ports import Ports
 from tests.docs.pages import blocks
-from tests.load_balancer import LoadBalancer
-from tests.servers import running
-from tests.waiting import until
+from tests.support.load_balancer import LoadBalancer
+from tests.support.servers import running
+from tests.support.waiting import until
 
 PROGRAMS = os.environ.get("PYDRM_RABBITMQ_BIN")
 [CODE] = [one.code for one in blocks("python") if "aio_pika" in one.code]

@@ -12,8 +12,8 @@ import pytest
 
 from pydrm import Resource
 from pydrm.testing.simulation import SimulatedCluster
-from tests.seeds import scaled
 from tests.simulation.build import CLUSTERS, loads
+from tests.support.seeds import scaled
 
 AFTER_S = 20.0
 SHARE = 6

@@ -13,8 +13,8 @@ from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.testing.simulation.faults import RandomFaults
 from pydrm.testing.simulation.profiles import PROFILES
 from tests.released.stored_cluster import ROLLING
-from tests.seeds import seeds
 from tests.simulation.releases import CURRENT, MixedCluster, MixedReplicas, Release
+from tests.support.seeds import seeds
 
 FAULTS = {"kill": 0.1, "stop": 0.15, "power_cut": 0.03, "isolate": 0.05, "reset": 0.1, "pause": 0.05, "refuse": 0.03}
 WORKLOADS = [

@@ -19,7 +19,7 @@ from pydrm.sources.file import FileOrigin
 from pydrm.system.clock import SystemClock
 from pydrm.testing.held.handle import Held
 from tests.sources.build import detail, entry, ids, manager, run_scenario, state
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def source(path: Path, **fields: Any) -> Resource:

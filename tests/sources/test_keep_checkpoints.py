@@ -14,7 +14,7 @@ from pydrm.sources.options import SourceOptions
 from pydrm.testing.simulation import SimulatedCluster
 from pydrm.testing.simulation.listing import STABLE
 from tests.sources.scripted import entries, fed
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def unlist(cluster: SimulatedCluster, *ids: str) -> None:

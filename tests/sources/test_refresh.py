@@ -29,7 +29,7 @@ from pydrm.cli.main import main
 from pydrm.errors import Temporary
 from pydrm.manager.web.remote_node import RemoteNode
 from tests.sources.build import entry, ids, manager, run_scenario, state
-from tests.waiting import PATIENCE_S, until
+from tests.support.waiting import PATIENCE_S, until
 
 
 class Table:

@@ -27,7 +27,7 @@ from tests.core.build import cluster
 from tests.core.timed_cluster import timed_cluster
 from tests.sources.build import entry, run_scenario
 from tests.sources.scripted import Reach, Scripted, entries, fed, feed, kind, there, under_management
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 class Versioned(Scripted):

@@ -17,8 +17,8 @@ import pytest
 from pydrm.system import dns as names
 from pydrm.system.dns import HANGS_AFTER_S, Address, Resolver, numeric_host, resolve
 from pydrm.testing.ports import Ports
+from tests.support.waiting import PATIENCE_S, until
 from tests.system.child import in_child
-from tests.waiting import PATIENCE_S, until
 
 
 def at(host: str, port: int = 0) -> Address:

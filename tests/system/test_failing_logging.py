@@ -15,7 +15,7 @@ import pytest
 from pydrm import HttpPoll, ResourceManager
 from pydrm.system.log import begin_queueing, end_queueing, event, get_logger, log_fatal
 from tests.handlers.http_server import says, site
-from tests.waiting import PATIENCE_S, until
+from tests.support.waiting import PATIENCE_S, until
 
 ERROR = "LookupError: outside a request"
 

@@ -16,7 +16,7 @@ import pytest
 
 from pydrm import Hold, Resource, ResourceManager
 from pydrm.system.file_limit import FileLimit, file_limit
-from tests.virtual_time import VirtualHost, VirtualTime
+from tests.support.virtual_time import VirtualHost, VirtualTime
 
 LIMIT, RESERVE = 256, 32
 

@@ -15,9 +15,9 @@ from pydrm.agent.handles.secret_policy import SecretPolicy
 from pydrm.config import Config
 from pydrm.handlers.fields.secrets import SecretMissing, read_reference
 from pydrm.system.private_files import private_problem, protect, protect_data_dir
-from tests.certificates import Certificates
 from tests.handlers.webhook.receiver import Receiver
-from tests.waiting import PATIENCE_S, until
+from tests.support.certificates import Certificates
+from tests.support.waiting import PATIENCE_S, until
 
 NEVER = "may never be read"
 

@@ -16,7 +16,7 @@ from pydrm import Client, Resource, ResourceManager
 from pydrm.agent.health import slow_calls
 from pydrm.system.threads import Pool, to_thread
 from pydrm.testing.ports import Ports
-from tests.waiting import PATIENCE_S, until
+from tests.support.waiting import PATIENCE_S, until
 
 
 def test_jobs_of_one_key_run_in_order_and_occupy_one_thread() -> None:

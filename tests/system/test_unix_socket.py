@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from pydrm.system import unix_socket
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 
 @pytest.fixture

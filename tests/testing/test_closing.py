@@ -12,7 +12,7 @@ from pydrm.testing.conformance import check_kind
 from pydrm.testing.fixtures import pydrm_hold
 from pydrm.text.wording import UNKNOWN_CAUSE
 from tests.docs.pages import blocks
-from tests.virtual_time import VirtualTime
+from tests.support.virtual_time import VirtualTime
 
 __all__ = ["pydrm_hold"]
 

@@ -8,7 +8,7 @@ import pytest
 
 from pydrm import Permanent, Resource
 from pydrm.testing.conformance import check_kind
-from tests.virtual_time import VirtualTime
+from tests.support.virtual_time import VirtualTime
 
 
 class Server:

@@ -8,7 +8,7 @@ import pytest
 
 from pydrm import Elsewhere, Fenced, Permanent, Resource, ResourceManager
 from pydrm.testing.conformance import check_kind
-from tests.virtual_time import VirtualTime
+from tests.support.virtual_time import VirtualTime
 
 RESOURCE = Resource("r", kind="mine")
 

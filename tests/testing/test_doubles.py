@@ -10,8 +10,8 @@ from pydrm.handlers.custom import kind_of
 from pydrm.system.clock import SystemClock
 from pydrm.testing.held.handle import Held
 from pydrm.testing.recorded import RecordedHold, recorded_message
-from tests.enum_members import as_members
 from tests.real_kinds.cluster import with_cluster
+from tests.support.enum_members import as_members
 
 CALLS = {
     "a valid event": lambda message: message.publish("orders", {}, event_id="e1"),

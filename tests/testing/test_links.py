@@ -14,7 +14,7 @@ import pytest
 from pydrm.engine.links.frames import Hello, encode_frame
 from pydrm.testing.processes import ProcessCluster
 from pydrm.testing.processes.links import Links, _NodeLinks
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 SILENCE_S = 0.2  # what must not come is waited for this long
 

@@ -11,7 +11,7 @@ import pytest
 
 from pydrm.testing.processes import ProcessCluster
 from pydrm.testing.processes.node import NodeProcess
-from tests.waiting import PATIENCE_S, wait_until
+from tests.support.waiting import PATIENCE_S, wait_until
 
 SETTINGS: dict[str, Any] = {
     "cluster": 'a "quoted" name, ü and \\ and 🦊',

@@ -18,8 +18,8 @@ from websockets.exceptions import ConnectionClosed, InvalidStatus
 
 from pydrm.testing.diary import Diary, DiaryEntry, What
 from pydrm.testing.third_party import ThirdParty
-from tests.certificates import Certificates
-from tests.waiting import PATIENCE_S, until
+from tests.support.certificates import Certificates
+from tests.support.waiting import PATIENCE_S, until
 
 CLOSE_FRAME = b"\x88\x80\x00\x00\x00\x00"  # masked and empty
 

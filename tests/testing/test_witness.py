@@ -14,7 +14,7 @@ from websockets.sync.client import connect
 
 from pydrm.testing.diary import Diary
 from pydrm.testing.witness import Witness
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 
 def test_connection_log_of_another_process_can_be_followed(tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ from pydrm import Resource, Webhook
 from pydrm.handlers.fields.secrets import read_reference
 from pydrm.text.redaction import redact
 from tests.sources.build import manager
-from tests.waiting import until
+from tests.support.waiting import until
 
 KEY = "k7Hq2Lx9Vb4Nc8RtZw3Ym6Pd1Sf5Gj0A"
 SECRET = "whsec_" + "a" * 32

@@ -14,7 +14,7 @@ from pydrm.agent.budgets.widening import ESCALATED_COOLDOWN_S, TENANTS
 from tests.agent.agent_cluster import Actor, AgentCluster, run_scenario
 from tests.agent.budgets.build import API, Clock, limiter
 from tests.handlers.http_server import site
-from tests.waiting import until
+from tests.support.waiting import until
 
 HOUR_S = 3600.0
 

@@ -21,7 +21,7 @@ from websockets import ConnectionClosedError
 from pydrm import Hold, HttpPoll, HttpStream, Permanent, Resource, ResourceManager, Temporary, Websocket
 from pydrm.agent.handles import bugs
 from tests.handlers.http_server import says, site
-from tests.waiting import until
+from tests.support.waiting import until
 
 # Not a literal, because events include the source around each frame.
 KEY = secrets.token_hex(12)

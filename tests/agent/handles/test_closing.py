@@ -13,7 +13,7 @@ from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.resource import Resource
 from pydrm.testing.held.handle import Held
 from tests.agent.handles.handlers import SlowToClose, forever, in_virtual_time, logged_runs, start
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 async def opened():

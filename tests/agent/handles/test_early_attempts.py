@@ -8,7 +8,7 @@ import inspect
 import pytest
 
 from pydrm.agent.handles.early_attempts import SPACING_S, EarlyAttempts
-from tests.virtual_time import VirtualTime
+from tests.support.virtual_time import VirtualTime
 
 
 class ManualClock:

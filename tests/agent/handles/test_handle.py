@@ -20,7 +20,7 @@ from pydrm.testing.held.handle import Held
 from tests.agent import agent_cluster
 from tests.agent.handles.handlers import forever, stay_open, time_out_by_hand
 from tests.agent.scripted import Provider, in_virtual_time, raising, responding, working
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 class Asks:

@@ -14,8 +14,8 @@ from pydrm import Hold, Resource, ResourceManager
 from pydrm.agent.handles import leftovers
 from pydrm.cli.main import main
 from pydrm.testing.ports import Ports
-from tests import waiting
 from tests.agent.agent_cluster import Actor, AgentCluster, run_scenario, until
+from tests.support import waiting
 
 
 def reports(caplog: pytest.LogCaptureFixture) -> dict[str, str]:

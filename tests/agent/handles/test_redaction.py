@@ -13,7 +13,7 @@ from pydrm.agent.handles.redaction import without_secrets
 from pydrm.testing.held.handle import Held
 from tests.agent.handles.handlers import SlowToClose
 from tests.handlers.http_server import site
-from tests.waiting import until
+from tests.support.waiting import until
 
 KEY = "sk_live_4f9Qz81mPa7TnY0c"
 

@@ -17,7 +17,7 @@ from pydrm.handlers.fields.secrets import SecretMissing, references
 from pydrm.handlers.fields.template import TemplateError
 from pydrm.sources.http.secret import revealed
 from tests.handlers.webhook.receiver import Receiver
-from tests.waiting import PATIENCE_S, until
+from tests.support.waiting import PATIENCE_S, until
 
 SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 

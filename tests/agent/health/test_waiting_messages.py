@@ -11,7 +11,7 @@ from pydrm.core.commands.settings import RaiseProtocol
 from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.core.state.records.assignments import Condition
 from tests.core.timed_cluster import timed_cluster
-from tests.virtual_time import VirtualTime
+from tests.support.virtual_time import VirtualTime
 
 
 class Feed:

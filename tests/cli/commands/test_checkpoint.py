@@ -16,7 +16,7 @@ from pydrm import Client, InvalidResource, RedisStream, ResourceManager, Websock
 from pydrm.admin import AdminServer
 from pydrm.cli.main import main
 from tests.handlers.http_server import site
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @attrs.define

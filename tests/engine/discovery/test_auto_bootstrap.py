@@ -20,7 +20,7 @@ from pydrm.engine.discovery.probe_results import ProbeResults
 from pydrm.engine.links.frames import ClusterSpec, ReplicaStatus
 from tests.engine.discovery.pods import at, member, new, pod, results_of
 from tests.engine.loops import on_a_loop
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 
 @pytest.mark.parametrize("error", [None, TimeoutError(), OSError(errno.EHOSTUNREACH, "No route to host")])

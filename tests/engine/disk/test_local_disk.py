@@ -14,7 +14,7 @@ import pytest
 from pydrm.engine.disk import local_disk
 from pydrm.engine.disk.local_disk import LocalDisk
 from pydrm.errors import ConfigurationError
-from tests.small_disk import run_on_small_disk
+from tests.support.small_disk import run_on_small_disk
 
 
 @pytest.fixture(autouse=True)

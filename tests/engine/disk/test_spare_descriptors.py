@@ -12,7 +12,7 @@ import pytest
 
 from pydrm import ResourceManager
 from pydrm.engine.snapshots.snapshotter import Snapshotter
-from tests.waiting import until
+from tests.support.waiting import until
 
 PROGRAM = """
 import asyncio, contextlib, os, resource

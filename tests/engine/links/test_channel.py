@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from pydrm.cli.authority import Authority
 from pydrm.engine.links.channel import Certificate, Channel, TlsFailed, looks_like_tls, proven
 from pydrm.engine.links.tls import Tls
-from tests.certificates import CLUSTER, DAY, Certificates
+from tests.support.certificates import CLUSTER, DAY, Certificates
 
 
 @pytest.fixture(scope="module")

@@ -16,7 +16,7 @@ from tests.engine.loops import on_a_loop
 from tests.engine.peers import Peer, running
 from tests.engine.raw_peers import Addresses
 from tests.handlers.silent import silence
-from tests.waiting import PATIENCE_S, until
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.linux
 

@@ -32,11 +32,11 @@ from pydrm.engine.links.frames import (
 )
 from pydrm.errors import DrmError
 from pydrm.testing.ports import Ports
-from tests.certificates import Certificates
 from tests.engine.loops import on_a_loop
 from tests.engine.member import Member, add
 from tests.engine.raw_peers import Addresses, hello
-from tests.waiting import PATIENCE_S, until
+from tests.support.certificates import Certificates
+from tests.support.waiting import PATIENCE_S, until
 
 # The node's own deadline is 2 s; the machine may be slow.
 CLOSED_WITHIN_S = 15.0

@@ -26,7 +26,7 @@ from pydrm.engine.links.frames import (
 )
 from pydrm.engine.links.link import Link
 from pydrm.engine.links.tls import Tls
-from tests.certificates import CLUSTER, Certificates
+from tests.support.certificates import CLUSTER, Certificates
 
 HELLO = Hello(1, "orders", "b", "voter", "replica-b", "", 3, "nonce", "b:7000", ("a", "b"))
 FRAMES: list[Frame] = [

@@ -28,7 +28,7 @@ from pydrm.engine.links.rpc import (
 from pydrm.errors import Unavailable
 from tests.engine.links.wires import Clock, Wires
 from tests.engine.loops import on_a_loop
-from tests.waiting import until
+from tests.support.waiting import until
 
 SIZES = [0, 1, CHUNK_BYTES_MAX - 1, CHUNK_BYTES_MAX, CHUNK_BYTES_MAX + 1, MESSAGE_BYTES_MAX]
 

@@ -20,11 +20,11 @@ from pydrm.engine.links import dialler, link, transport
 from pydrm.engine.links.frames import Forward, Vote
 from pydrm.errors import ConfigurationError
 from pydrm.testing.ports import Ports
-from tests.certificates import CLUSTER, DAY, Certificates
 from tests.engine.loops import on_a_loop
 from tests.engine.peers import Peer, running, warnings
 from tests.engine.raw_peers import Addresses, RawPeer, hello
-from tests.waiting import until
+from tests.support.certificates import CLUSTER, DAY, Certificates
+from tests.support.waiting import until
 
 
 @pytest.fixture

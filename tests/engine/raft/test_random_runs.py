@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from pydrm.engine.raft import guards, raft
 from tests.engine.raft_world import World, random_run
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 
 pytestmark = [pytest.mark.pure, pytest.mark.slow]
 

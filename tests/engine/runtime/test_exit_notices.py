@@ -20,8 +20,8 @@ import pytest
 
 from pydrm.engine.runtime import exit_notices
 from pydrm.engine.runtime.exit_notices import UNSIGNED, KernelNotices
-from tests.namespaces import Namespace
-from tests.waiting import PATIENCE_S
+from tests.support.namespaces import Namespace
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.skipif(bool(KernelNotices().unsupported), reason="this kernel does not sign TCP segments")
 

@@ -20,7 +20,7 @@ from pydrm.engine.runtime import interpreter
 from pydrm.engine.runtime.host import SystemHost
 from pydrm.engine.runtime.interpreter import BUSY_FOR_S, SWITCH_INTERVAL_S, GilYield, switch_interval
 from tests.engine.loops import on_a_loop
-from tests.waiting import PATIENCE_S, collect_garbage, until
+from tests.support.waiting import PATIENCE_S, collect_garbage, until
 
 
 class Ring:

@@ -16,7 +16,7 @@ import pytest
 from pydrm.engine.runtime.mailbox import Futures, Mailbox
 from pydrm.errors import Unavailable
 from tests.engine.loops import on_a_loop
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @on_a_loop

@@ -6,7 +6,7 @@ import asyncio
 
 from pydrm.engine.runtime.ticks import Ticks
 from tests.engine.loops import on_a_loop
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 class Ticking:

@@ -18,7 +18,7 @@ from pydrm.handlers.http.connect_hook import Connect, ConnectHooks
 from pydrm.testing.recorded import RecordedHold
 from tests.handlers.blocking.feed import feed
 from tests.handlers.http_server import site
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def manager(**settings: Any) -> ResourceManager:

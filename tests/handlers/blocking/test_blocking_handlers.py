@@ -15,7 +15,7 @@ from pydrm import BlockingHold, Fenced, Permanent, Temporary
 from pydrm.core.codec import decode_checkpoint
 from pydrm.core.state.records.assignments import Condition
 from tests.handlers.blocking.holds import held
-from tests.waiting import PATIENCE_S, until
+from tests.support.waiting import PATIENCE_S, until
 
 TENANT: contextvars.ContextVar[str] = contextvars.ContextVar("tenant")
 

@@ -19,7 +19,7 @@ from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.http.connect_hook import Connect, ConnectHooks
 from pydrm.system.threads import Pool
 from pydrm.testing.recorded import RecordedHold
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 class WatchedHold(RecordedHold):

@@ -10,7 +10,7 @@ import pytest
 from pydrm import Resource
 from tests.matrix.third_party import ThirdParty
 from tests.real_kinds.cluster import with_cluster
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 class AsyncProxy(AsyncGenerator):

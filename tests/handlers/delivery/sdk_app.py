@@ -7,7 +7,7 @@ import inspect
 import threading
 
 from pydrm import Fenced, Resource, ResourceManager
-from tests.virtual_time import VirtualHost, VirtualTime
+from tests.support.virtual_time import VirtualHost, VirtualTime
 
 CLOSE_S = 4
 

@@ -14,7 +14,7 @@ from pydrm.handlers.http_stream.kind import HttpStreamKind
 from pydrm.handlers.websocket.kind import WebsocketKind
 from pydrm.testing.held.handle import Held
 from tests.handlers.http_server import site
-from tests.waiting import until
+from tests.support.waiting import until
 
 each_kind = pytest.mark.parametrize("kind", ["websocket", "http_stream"])
 each_error = pytest.mark.parametrize("error", [Temporary, Permanent, Reconnect, Elsewhere])

@@ -9,8 +9,8 @@ from statistics import mean
 import pytest
 
 from tests.handlers.delivery.judge import Fault, SdkError, play
-from tests.seeds import seeds
-from tests.virtual_time import VirtualTime
+from tests.support.seeds import seeds
+from tests.support.virtual_time import VirtualTime
 
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("seed", seeds(1))]
 

@@ -17,8 +17,8 @@ from tests.handlers.delivery.busy_node import BusyNode
 from tests.handlers.delivery.feed import Feed
 from tests.handlers.http_server import site
 from tests.real_kinds.cluster import with_cluster
-from tests.servers import redis_server
-from tests.waiting import until
+from tests.support.servers import redis_server
+from tests.support.waiting import until
 
 MESSAGES = ["{", "{", "{", "1"]
 

@@ -8,7 +8,7 @@ from pydrm.handlers.fields import secret_files
 from pydrm.handlers.fields.secret_files import SecretFiles
 from pydrm.handlers.fields.secrets import fetch_reference
 from pydrm.system.threads import Pool
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 
 def test_hanging_file_is_read_once_and_blocks_no_other_secret(tmp_path, monkeypatch):

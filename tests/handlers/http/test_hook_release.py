@@ -10,7 +10,7 @@ import pytest
 from pydrm import Connect, Hold, HttpPoll, HttpStream, OutgoingRequest, Resource, ResourceManager, Webhook, Websocket
 from pydrm.errors import Temporary
 from tests.handlers.http_server import site
-from tests.waiting import until
+from tests.support.waiting import until
 
 KINDS = ["websocket", "http_stream", "http_poll", "webhook"]
 WAITING = "'oauth' to finish"

@@ -29,8 +29,8 @@ from pydrm import (
 )
 from pydrm.testing.recorded import RecordedHold
 from tests.handlers.http_server import site
-from tests.servers import redis_server
-from tests.waiting import until
+from tests.support.servers import redis_server
+from tests.support.waiting import until
 
 HTTP_KINDS = ["websocket", "http_stream", "http_poll"]
 Hook = Callable[[Connect | OutgoingRequest], Awaitable[None]]

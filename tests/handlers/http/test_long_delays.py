@@ -9,7 +9,7 @@ from aiohttp import web
 from benchmarks.outage import cluster
 from tests.handlers.http.kinds import KINDS, resource
 from tests.handlers.virtual_node import run
-from tests.virtual_time import VirtualTime
+from tests.support.virtual_time import VirtualTime
 
 
 def rejecting(times, headers):

@@ -18,7 +18,7 @@ from pydrm.handlers.http.response import RequestFailed
 from tests.handlers.holds import attempts
 from tests.handlers.net.conftest import run_scenario as run_scenario
 from tests.handlers.self_signed import SelfSigned
-from tests.waiting import PATIENCE_S, until
+from tests.support.waiting import PATIENCE_S, until
 
 HOLD = SimpleNamespace(_attempts=attempts(), valid=True, token=7, guard=lambda sock, shared: None)
 OK = b"HTTP/1.1 200 OK\r\n"

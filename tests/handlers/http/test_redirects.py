@@ -16,7 +16,7 @@ from pydrm.handlers.http.response import HttpResponse, RequestFailed
 from pydrm.testing.held.handle import Held
 from tests.handlers.http_poll.inbox import Inbox
 from tests.handlers.http_server import says, site
-from tests.waiting import until
+from tests.support.waiting import until
 
 HEADERS = {"Authorization": "Bearer k", "X-Key": "k", "Cookie": "k", "Host": "a.example", "accept": "*/*"}
 GET = Request("GET", "https://a.example/feed?key=k", HEADERS)

@@ -10,8 +10,8 @@ from pathlib import Path
 from pydrm.core.state.records.resource import Resource
 from pydrm.testing.held.handle import Held
 from tests.handlers.http_poll.inbox import Inbox, run_scenario
-from tests.servers import nginx
-from tests.waiting import until
+from tests.support.servers import nginx
+from tests.support.waiting import until
 
 
 def write(path: Path, text: str, modified_s: float) -> None:

@@ -12,8 +12,8 @@ from pydrm import Temporary
 from pydrm.testing.held.handle import Held
 from tests.handlers.http_poll.inbox import Inbox, noted, resource
 from tests.handlers.http_server import site
-from tests.virtual_time import run_with_virtual_clock
-from tests.waiting import until
+from tests.support.virtual_time import run_with_virtual_clock
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize("step", ["request", "callback"])

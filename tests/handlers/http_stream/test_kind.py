@@ -25,7 +25,7 @@ from pydrm.system.clock import SystemClock
 from pydrm.testing.held.handle import Held
 from tests.handlers.http_server import Answer, Site, says, site
 from tests.handlers.proxy_server import Proxy
-from tests.waiting import SteadyLoop, until
+from tests.support.waiting import SteadyLoop, until
 
 SSE = "text/event-stream"
 

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from websockets.server import ServerProtocol
 
 from tests.handlers.self_signed import SelfSigned
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 RunScenario = Callable[[Callable[[], Awaitable[None]]], None]
 

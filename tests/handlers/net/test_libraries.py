@@ -19,7 +19,7 @@ from pydrm import Resource, ResourceManager
 from pydrm.sources.formats.yaml_loader import load_yaml
 from tests.handlers.self_signed import SelfSigned
 from tests.real_kinds.cluster import with_cluster
-from tests.waiting import until
+from tests.support.waiting import until
 
 SECRET = "whsec_" + "A" * 32
 

@@ -14,7 +14,7 @@ from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.redis.stream import BLOCK_S, Entry, RedisStreamKind
 from pydrm.system.clock import SystemClock
 from pydrm.testing.held.handle import Held
-from tests.servers import Server, redis_server
+from tests.support.servers import Server, redis_server
 
 
 class Inbox:

@@ -11,7 +11,7 @@ from pydrm import RedisPubsub, RedisStream, ResourceManager
 from pydrm.handlers.redis.position import StreamInfo
 from tests.handlers.redis.streams import add, read, run_scenario
 from tests.monitoring.scraping import read_until
-from tests.waiting import until
+from tests.support.waiting import until
 
 GAUGE = "pydrm_largest_backlog_messages"
 

@@ -9,7 +9,7 @@ import pytest
 from pydrm import Permanent, Temporary
 from pydrm.testing.held.handle import Held
 from tests.handlers.redis.streams import add, resource, run_scenario
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def read(server, inbox, batch, store=None, **fields):

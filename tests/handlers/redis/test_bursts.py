@@ -9,9 +9,9 @@ import pytest
 from redis import Redis
 
 from pydrm import ChannelMessage, RedisPubsub
-from tests.servers import redis_server
 from tests.sources.build import manager
-from tests.waiting import until
+from tests.support.servers import redis_server
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize(

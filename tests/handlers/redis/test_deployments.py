@@ -18,9 +18,9 @@ from pydrm import RedisPubsub, RedisStream, ResourceManager
 from pydrm.agent.handles.hold import Hold
 from pydrm.handlers.redis import sentinel as discovery
 from tests.handlers.self_signed import SelfSigned
-from tests.servers import Server, redis_sentinel, redis_server
 from tests.sources.build import detail, manager
-from tests.waiting import until
+from tests.support.servers import Server, redis_sentinel, redis_server
+from tests.support.waiting import until
 
 
 class App:

@@ -15,7 +15,7 @@ from pydrm.handlers.fields.reader import FieldReader
 from pydrm.handlers.redis.hub import ChannelSubscription, PublishedMessage, QueuedBytes, RedisHub
 from pydrm.handlers.redis.server import ConnectionLost, RedisAddress
 from tests.handlers.holds import attempts
-from tests.servers import redis_server
+from tests.support.servers import redis_server
 
 
 class HandClock:

@@ -11,8 +11,8 @@ import pytest
 
 from pydrm.handlers.redis.link import RedisLink
 from pydrm.handlers.redis.server import RedisAddress
-from tests.servers import redis_server
-from tests.waiting import PATIENCE_S, assert_cancellable
+from tests.support.servers import redis_server
+from tests.support.waiting import PATIENCE_S, assert_cancellable
 
 
 @pytest.mark.costly

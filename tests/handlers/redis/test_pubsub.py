@@ -19,8 +19,8 @@ from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.redis.pubsub import ChannelMessage, RedisPubsubKind
 from pydrm.system.clock import SystemClock
 from pydrm.testing.held.handle import Held
-from tests.servers import Server, redis_cluster_node, redis_server
-from tests.waiting import PATIENCE_S, poll_interval, until
+from tests.support.servers import Server, redis_cluster_node, redis_server
+from tests.support.waiting import PATIENCE_S, poll_interval, until
 
 
 class Inbox:

@@ -16,9 +16,9 @@ from pydrm.core.state.records.checkpoints import CHECKPOINT_BYTES_MAX
 from pydrm.handlers.redis import sentinel as discovery
 from pydrm.handlers.redis.position import NONE, Mark, StreamInfo, StreamPosition
 from pydrm.handlers.redis.stream import STREAM_BYTES_MAX, STREAMS_MAX
-from tests.servers import redis_sentinel, redis_server
 from tests.sources.build import detail, manager, state
-from tests.waiting import until
+from tests.support.servers import redis_sentinel, redis_server
+from tests.support.waiting import until
 
 
 @pytest.mark.sampled(every=3)

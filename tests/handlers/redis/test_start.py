@@ -12,7 +12,7 @@ from pydrm.handlers.redis.link import RedisLink
 from pydrm.handlers.redis.position import StreamInfo
 from pydrm.testing.held.handle import Held
 from tests.handlers.redis.streams import add, resource, run_scenario
-from tests.waiting import until
+from tests.support.waiting import until
 
 HOUR_MS = 3_600_000
 

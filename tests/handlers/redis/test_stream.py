@@ -21,9 +21,9 @@ from pydrm.handlers.redis import connection
 from pydrm.handlers.redis.stream import Entry
 from pydrm.testing.held.handle import Held
 from tests.handlers.redis.streams import Inbox, add, resource, run_scenario
-from tests.servers import Server, redis_cluster_node
 from tests.sources.build import manager
-from tests.waiting import until
+from tests.support.servers import Server, redis_cluster_node
+from tests.support.waiting import until
 
 
 def test_entries_are_delivered_in_order_with_their_ids_and_token(tmp_path: Path) -> None:

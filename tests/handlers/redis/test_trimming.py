@@ -8,7 +8,7 @@ import pytest
 from pydrm.handlers.redis.position import StreamInfo
 from pydrm.testing.held.handle import Held
 from tests.handlers.redis.streams import add, read, resource, run_scenario
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def reported(caplog):

@@ -13,7 +13,7 @@ from pydrm import Resource, ResourceManager
 from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.records.events import DeliveryState
 from tests.handlers.webhook.receiver import Received, Receiver
-from tests.waiting import PATIENCE_S, until
+from tests.support.waiting import PATIENCE_S, until
 
 SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 OTHER_SECRET = "whsec_C2FVsBQIhrscChlQIMV+b5sSYspob7oDC2FVsBQIhrs="

@@ -17,7 +17,7 @@ from pydrm.handlers.webhook import attempts as webhook_attempts
 from pydrm.handlers.webhook import dispatcher
 from tests.handlers.proxy_server import Proxy
 from tests.handlers.webhook.deliveries import SECRET, dead, delivered, hook, run, statuses, suspended
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def recorded(drm: ResourceManager) -> list[DeliveryAttempt]:

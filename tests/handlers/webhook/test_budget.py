@@ -12,7 +12,7 @@ from aiohttp import web
 from pydrm import Resource, ResourceManager
 from pydrm.core.state.records.events import DeliveryState
 from tests.handlers.webhook.receiver import Receiver
-from tests.waiting import PATIENCE_S, until
+from tests.support.waiting import PATIENCE_S, until
 
 SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 NEVER_PER_S = 0.001

@@ -12,7 +12,7 @@ from pydrm.handlers.webhook import judge
 from pydrm.handlers.webhook.schedule import delay_s
 from pydrm.handlers.webhook.subscription import WebhookSubscription
 from tests.handlers.webhook.deliveries import OTHER_SECRET, SECRET, dead, delivered, hook, run, statuses, verified
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def typed(**fields) -> Webhook:

@@ -13,7 +13,7 @@ from aiohttp.test_utils import RawTestServer
 
 from pydrm import ResourceManager, Webhook
 from tests.sources.build import detail, manager
-from tests.waiting import until
+from tests.support.waiting import until
 
 LOOPBACK = ["127.0.0.0/8", "::1/128"]
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from pydrm import Hold, ResourceManager
 from pydrm.testing.ports import Ports
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 Sent = list[tuple[str, str, str | bytes]]  # (node, resource, data)
 

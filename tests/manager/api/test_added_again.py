@@ -13,7 +13,7 @@ import pytest
 from pydrm import Client, ClusterRefused, Resource, ResourceManager
 from pydrm.core.decide import protocol
 from pydrm.testing.background import Background
-from tests.waiting import until, wait_until
+from tests.support.waiting import until, wait_until
 
 CLOSING = "'feed' was removed and added again, and its former holder is still closing it; retry shortly"
 

@@ -8,7 +8,7 @@ import pytest
 
 from pydrm import ClusterRefused, Hold, Resource, ResourceManager
 from pydrm.sources.names import APPLIED
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def manager() -> tuple[ResourceManager, list[str]]:

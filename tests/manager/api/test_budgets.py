@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from pydrm import Hold, Resource, ResourceManager
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def manager(**options: object) -> ResourceManager:

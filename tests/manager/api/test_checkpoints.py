@@ -11,8 +11,8 @@ from redis.asyncio import Redis
 from pydrm import InvalidResource, Permanent, RedisStream, Resource, ResourceManager
 from tests.matrix.third_party import ThirdParty
 from tests.real_kinds.cluster import with_cluster
-from tests.servers import redis_server
-from tests.waiting import until
+from tests.support.servers import redis_server
+from tests.support.waiting import until
 
 
 @pytest.mark.slow

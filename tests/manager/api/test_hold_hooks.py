@@ -10,7 +10,7 @@ import pytest
 
 from pydrm import ConfigurationError, Hold, Resource, ResourceManager
 from pydrm.testing.ports import Ports
-from tests.waiting import until
+from tests.support.waiting import until
 
 RESOURCES = [f"r{number}" for number in range(40)]
 

@@ -8,7 +8,7 @@ import logging
 from pydrm import BlockingHold, Hold, Resource, ResourceManager, log_context
 from pydrm.cli.output.logs import Lines
 from tests.manager.api.senders import run_scenario
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def test_application_code_knows_its_resource_and_token() -> None:

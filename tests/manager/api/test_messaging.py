@@ -19,7 +19,7 @@ from pydrm import (
 from pydrm.agent.relay.relay import DATA_BYTES_MAX, Delivered
 from pydrm.testing.third_party import ThirdParty
 from tests.manager.api.senders import Senders, cluster, is_open, run_scenario
-from tests.waiting import PATIENCE_S, until
+from tests.support.waiting import PATIENCE_S, until
 
 
 async def rejection(drm: ResourceManager, id: str, data: str | bytes = "x", timeout: float = PATIENCE_S) -> str:

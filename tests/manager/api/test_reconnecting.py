@@ -12,7 +12,7 @@ from pydrm import ClusterRefused, Hold, Resource, ResourceManager
 from pydrm.agent.relay.messages import Order, encoded
 from pydrm.testing.ports import Ports
 from pydrm.testing.third_party import ThirdParty
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def is_open(drm: ResourceManager, id: str) -> bool:

@@ -16,7 +16,7 @@ from pydrm.admin import AdminServer
 from pydrm.agent.relay.messages import REPLY_BYTES_MAX, OrderResponse, answer_of, encoded
 from pydrm.testing.processes.node import run_cli
 from tests.manager.api.senders import Senders, cluster, is_open, run_scenario
-from tests.waiting import PATIENCE_S, until
+from tests.support.waiting import PATIENCE_S, until
 
 RETURNED = {
     "json": {"uids": [1, 2**70], "text": "ä", "none": None},

@@ -15,7 +15,7 @@ from pydrm.config.config import Config
 from pydrm.errors import ConfigurationError
 from pydrm.manager.lifecycle.fast_takeover import exit_notices
 from pydrm.testing.simulation.exit_notices import SimNotices
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 KIND = object()
 

@@ -10,7 +10,7 @@ import pytest
 from pydrm import ClusterRefused, FileSource, HttpPoll, ResourceManager
 from pydrm.agent.leader.upgrade import UpgradeWait
 from tests.handlers.http_server import site
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def test_new_cluster_accepts_a_guarded_resource_at_once():

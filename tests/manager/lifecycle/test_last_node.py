@@ -12,7 +12,7 @@ from tests.handlers.webhook.customer import Receiver
 from tests.handlers.webhook.customer import hook as webhook
 from tests.matrix.third_party import SIGNING_KEY
 from tests.real_kinds.cluster import with_cluster
-from tests.virtual_time import VirtualHost, VirtualTime
+from tests.support.virtual_time import VirtualHost, VirtualTime
 
 
 def stop_with(hook, resources: int) -> ResourceManager:

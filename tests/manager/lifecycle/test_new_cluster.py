@@ -14,7 +14,7 @@ from pydrm.manager.lifecycle.new_cluster import PROTOCOL_TIMEOUT_S
 from pydrm.testing.simulation import SimulatedCluster
 from tests.matrix.third_party import SIGNING_KEY
 from tests.real_kinds.cluster import with_cluster
-from tests.virtual_time import VirtualHost
+from tests.support.virtual_time import VirtualHost
 
 SOURCE = Resource("hooks", kind="source.database", poll=1, allow_secrets=True)
 

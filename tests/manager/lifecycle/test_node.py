@@ -14,7 +14,7 @@ from pydrm import Hold, Resource, ResourceManager
 from pydrm.testing.ports import Ports
 from pydrm.testing.third_party import ThirdParty
 from tests.core.build import numbered
-from tests.waiting import PATIENCE_S, until
+from tests.support.waiting import PATIENCE_S, until
 
 
 class Trio:

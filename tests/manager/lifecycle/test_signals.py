@@ -23,7 +23,7 @@ from pydrm import ConfigurationError, Hold, Resource, ResourceManager, Unavailab
 from pydrm.manager.lifecycle import signals
 from pydrm.manager.lifecycle.signals import until_signal, watch_sigterm
 from pydrm.testing.ports import Ports
-from tests.waiting import PATIENCE_S, until
+from tests.support.waiting import PATIENCE_S, until
 
 HEEDED = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 

@@ -12,9 +12,9 @@ from pydrm import Resource, ResourceManager
 from pydrm.engine.disk.slow_disk import SlowDisk
 from pydrm.engine.links.tls import Tls
 from pydrm.testing.ports import Ports
-from tests.certificates import CLUSTER, DAY, Certificates
 from tests.engine.loops import on_a_loop
-from tests.waiting import until
+from tests.support.certificates import CLUSTER, DAY, Certificates
+from tests.support.waiting import until
 
 
 @pytest.mark.slow

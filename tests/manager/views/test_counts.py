@@ -19,7 +19,7 @@ from tests.core.build import cluster, numbered, remove, through_bytes
 from tests.core.decide.capabilities import add
 from tests.core.timed_cluster import timed_cluster
 from tests.manager.views.reports import reported
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def steps(work: Callable[[], object]) -> int:

@@ -17,8 +17,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from pydrm import Resource, ResourceManager
 from pydrm.testing.ports import Ports
 from pydrm.testing.simulation.publishing import SECRET
-from tests.certificates import DAY, Certificates
-from tests.waiting import until
+from tests.support.certificates import DAY, Certificates
+from tests.support.waiting import until
 
 KINDS = {
     "websocket": ("ws", {}),

@@ -12,7 +12,7 @@ from pydrm.manager.dispatch import CutOff
 from pydrm.manager.views.freshness import GRACE_S
 from pydrm.system.admin_requests import ACCEPTS_STALE
 from tests.real_kinds.cluster import with_cluster
-from tests.virtual_time import VirtualHost
+from tests.support.virtual_time import VirtualHost
 
 LEASE_S = 3
 FEED = Resource("feed", kind="idle")

@@ -23,7 +23,7 @@ from tests.core.build import add
 from tests.core.decide.capabilities import add as add_with_fields
 from tests.core.decide.capabilities import describe
 from tests.core.timed_cluster import TimedCluster, timed_cluster
-from tests.waiting import until
+from tests.support.waiting import until
 
 VOTERS = ["a", "b", "c"]
 

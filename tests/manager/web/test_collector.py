@@ -11,7 +11,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from pydrm import ResourceManager
 from pydrm.engine.disk.local_disk import LocalDisk
 from pydrm.monitoring.prometheus import exposed
-from tests.waiting import PATIENCE_S, until
+from tests.support.waiting import PATIENCE_S, until
 
 
 @pytest.fixture(autouse=True)

@@ -9,7 +9,7 @@ import sys
 import httpx
 import pytest
 
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 # As with `--reload` and `--workers`, uvicorn installs its handlers before the app imports sse-starlette.
 APP = """

@@ -10,7 +10,7 @@ import pytest
 
 from pydrm import Unavailable, delay_stop
 from tests.manager.web.app import holder
-from tests.waiting import PATIENCE_S, until
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.usefixtures("server_signals")
 

@@ -15,7 +15,7 @@ from pydrm import ConfigurationError, DiskFailed, Resource, ResourceManager, Una
 from pydrm.manager.web.lifespan import lifespan
 from pydrm.testing.ports import Ports
 from tests.manager.web.app import holder
-from tests.waiting import PATIENCE_S, until
+from tests.support.waiting import PATIENCE_S, until
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT], ids=lambda number: number.name)

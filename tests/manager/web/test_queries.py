@@ -10,7 +10,7 @@ import pytest
 
 from pydrm import Resource, ResourceManager, Unavailable
 from pydrm.engine.disk.local_disk import LocalDisk
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def queries(drm: ResourceManager) -> list[Callable[[], object]]:

@@ -17,8 +17,8 @@ import pytest
 from pydrm import ConfigurationError
 from pydrm.manager.web.workers import SharedTempDir, Workers
 from pydrm.system.unix_socket import connected, listening
-from tests.virtual_time import VirtualTime
-from tests.waiting import PATIENCE_S
+from tests.support.virtual_time import VirtualTime
+from tests.support.waiting import PATIENCE_S
 
 
 @pytest.fixture(autouse=True)

@@ -12,7 +12,7 @@ from pydrm import FileSource, InvalidResource
 from pydrm.cli.definitions import read_definitions
 from pydrm.cli.exits import Failed
 from tests.sources.build import detail, ids, manager
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def read(directory: Path, data: bytes, encoding: str | None = None) -> list[dict[str, Any]]:

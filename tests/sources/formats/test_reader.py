@@ -13,9 +13,9 @@ from pydrm import Resource
 from pydrm.cli.definitions import read_definitions, send_definitions
 from pydrm.cli.exits import Failed
 from pydrm.sources.formats.reader import read_list
-from tests.growth import is_linear
 from tests.sources.build import detail, ids, manager
-from tests.waiting import until
+from tests.support.growth import is_linear
+from tests.support.waiting import until
 
 pytest.importorskip("yaml", reason="PyYAML is not installed (pip install 'pydrm[yaml]')")
 

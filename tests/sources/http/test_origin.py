@@ -12,7 +12,7 @@ import pytest
 from pydrm import Resource
 from tests.sources.build import detail, entry, ids, manager, run_scenario, state, token
 from tests.sources.nginx import Nginx
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def source(nginx: Nginx, path: str = "list.json", **fields: Any) -> Resource:

@@ -17,7 +17,7 @@ from pydrm.sources.http.page import read_page
 from pydrm.sources.http.request import HttpRequest
 from tests.handlers.http_server import says, site
 from tests.sources.build import detail, ids, manager
-from tests.waiting import until
+from tests.support.waiting import until
 
 CSV = "id\né\n".encode()
 JSON = '[{"id": "é"}]'.encode()

@@ -19,7 +19,7 @@ from pydrm.handlers.websocket.transport.connection import connect
 from pydrm.handlers.websocket.transport.interface import WebsocketConnection
 from tests.handlers.net.closing_server import Wire, upgrade_response
 from tests.handlers.self_signed import SelfSigned
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 # First bytes of frames, and their flags.
 TEXT, BINARY, CLOSE, PING, PONG = 0x81, 0x82, 0x88, 0x89, 0x8A

@@ -34,8 +34,8 @@ from tests.handlers.websocket.transport.raw_server import (
     received,
     write_and_close,
 )
-from tests.virtual_time import VirtualTime
-from tests.waiting import collect_garbage, until
+from tests.support.virtual_time import VirtualTime
+from tests.support.waiting import collect_garbage, until
 
 GOODBYE = frame(CLOSE, (4321).to_bytes(2))
 

@@ -12,7 +12,7 @@ from pydrm.handlers.http.redirects import REDIRECTS_MAX
 from pydrm.testing.held.handle import Held
 from tests.handlers.self_signed import SelfSigned
 from tests.handlers.websocket.inbox import Inbox, server
-from tests.waiting import until
+from tests.support.waiting import until
 
 CREDENTIALS = {"headers": {"X-Key": "k", "User-Agent": "app"}, "subprotocols": ["token.k"]}
 

@@ -21,7 +21,7 @@ from typing import NoReturn
 import pytest
 
 from pydrm.testing.ports import Ports
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 __all__ = [
     "Server",

@@ -1,9 +1,9 @@
 """
 Checks that a refactoring has changed nothing: both versions must do exactly the same in seeded runs.
 
-    python -m tests.same_behaviour HEAD                 the checkout against its last commit
-    python -m tests.same_behaviour main~3 main~2 main   each later version against the first
-    python -m tests.same_behaviour HEAD --runs simulation:outbound:7 provider:over-quota provider:17
+    python -m tests.support.same_behaviour HEAD                 the checkout against its last commit
+    python -m tests.support.same_behaviour main~3 main~2 main   each later version against the first
+    python -m tests.support.same_behaviour HEAD --runs simulation:outbound:7 provider:over-quota provider:17
 
 A simulation is compared by the fingerprint of its trace. A case of `benchmarks.providers` is compared by the time,
 resource, node and response of every request, and by every log message. That benchmark itself only reports cliffs and
@@ -43,7 +43,7 @@ from benchmarks.providers.named import NAMED
 from benchmarks.providers.provider import Provider
 from pydrm.testing.simulation.faults import live
 from tests.released.history import ROOT
-from tests.virtual_time import VirtualTime
+from tests.support.virtual_time import VirtualTime
 
 _PROFILES = ("everything", "third_party", "refusals", "operators", "closing", "webhooks", "messages", "sources")
 _NAMED_CASES = ("over-quota", "polls-spent", "websockets-spent", "websockets-slow-bucket", "budget-polls")
@@ -60,7 +60,9 @@ Recordings = dict[str, list[str] | None]
 
 def main(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(
-        prog="python -m tests.same_behaviour", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+        prog="python -m tests.support.same_behaviour",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("base", help="a commit or a release")
     parser.add_argument("versions", nargs="*", default=[CHECKOUT], metavar="version", help="by default the checkout")
@@ -99,7 +101,7 @@ def record(version: str, runs: Sequence[str]) -> Recordings:
     with tempfile.TemporaryDirectory(prefix="pydrm-same-") as directory:
         install(version, Path(directory))
         subprocess.run(
-            [sys.executable, "-P", "-c", "from tests.same_behaviour import work; work()", directory, *runs],
+            [sys.executable, "-P", "-c", "from tests.support.same_behaviour import work; work()", directory, *runs],
             env={**os.environ, "PYTHONPATH": f"{directory}:{ROOT}", "PYTHONHASHSEED": "0", "TMPDIR": directory},
             check=True,
         )

@@ -1,4 +1,4 @@
-"""The shortcuts of tests/selection.py lose no test."""
+"""The shortcuts of tests/support/selection.py lose no test."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests import selection
+from tests.support import selection
 
 
 def is_ignored(tmp_path, monkeypatch, expression, folder, source):

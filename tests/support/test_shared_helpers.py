@@ -9,7 +9,7 @@ import pytest
 
 from tests.core import build
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 
 # Also in strings, which tests pass to subprocesses.
 IMPORT = re.compile(

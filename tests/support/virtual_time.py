@@ -26,7 +26,7 @@ from unittest import mock
 
 from pydrm.engine import SystemHost
 from pydrm.system import threads
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 EPOCH_S = 1_700_000_000.0
 

@@ -19,8 +19,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.internal_errors.watcher import Watcher
-from tests.waiting import collect_garbage
+from tests.support.internal_errors.watcher import Watcher
+from tests.support.waiting import collect_garbage
 
 STARTUP = str(Path(__file__).with_name("startup"))
 ERRORS_SHOWN = 3
@@ -58,7 +58,7 @@ class InternalErrors:
         errors, self._current = [*self._current, *_take(self._from_subprocesses)], []
         if errors and not request.node.get_closest_marker("plants_bug"):
             shown = list(dict.fromkeys(errors))[:ERRORS_SHOWN]
-            pytest.fail("\n".join(["an internal error; see tests/internal_errors", *shown]), pytrace=False)
+            pytest.fail("\n".join(["an internal error; see tests/support/internal_errors", *shown]), pytrace=False)
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_testnodedown(self, node) -> None:

@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 class LoadBalancer:

@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.plants_bug]
 
 def run_planted(*options: str) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "-rA", str(PLANTED), *options]
-    return subprocess.run(command, cwd=PLANTED.parents[2], capture_output=True, text=True, check=False)
+    return subprocess.run(command, cwd=PLANTED.parents[3], capture_output=True, text=True, check=False)
 
 
 def test_each_planted_error_fails_its_test_and_no_other():

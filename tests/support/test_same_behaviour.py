@@ -1,10 +1,10 @@
-"""The comparison of `tests/same_behaviour.py`."""
+"""The comparison of `tests/support/same_behaviour.py`."""
 
 import pytest
 
 from benchmarks.compare.versions import CHECKOUT, install
-from tests import same_behaviour
-from tests.same_behaviour import differences
+from tests.support import same_behaviour
+from tests.support.same_behaviour import differences
 
 
 @pytest.mark.parametrize(

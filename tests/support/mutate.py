@@ -1,7 +1,7 @@
 """
 Lists the changed conditions that no test depends on.
 
-    python tests/mutate.py COMMIT [--only PATH ...] [--tests PATH ...] [--slow] [--budget SECONDS]
+    python tests/support/mutate.py COMMIT [--only PATH ...] [--tests PATH ...] [--slow] [--budget SECONDS]
 
 A mutant makes one condition that has changed since COMMIT, or one operand of it, always true or always false. It
 survives if the tests still pass. Add a test wherever a survivor could lose data or break a guarantee.
@@ -44,7 +44,7 @@ from typing import NamedTuple
 
 import pytest
 
-ROOT = Path(__file__).resolve().parents[1]
+ROOT = Path(__file__).resolve().parents[2]
 # These tests run pydrm in other processes, where no mutant is active.
 IGNORED = ("tests/acceptance", "tests/docs", "tests/kubernetes", "tests/platforms", "tests/sdks")
 FIRST_RUN_TIMEOUT_S = 120

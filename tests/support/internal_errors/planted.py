@@ -25,7 +25,7 @@ from pydrm.testing.background import Background, NodeFactory
 from pydrm.testing.ports import Ports
 from pydrm.testing.simulation import SimulatedCluster
 from pydrm.text.escaping import one_line
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 on_each_loop = pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
 garbage = []
@@ -60,7 +60,7 @@ def test_fails_for_a_kind():
 
 
 def test_fails_for_a_node_process():
-    subprocess.run([sys.executable, "-m", "tests.internal_errors.planted"], env={}, check=True)
+    subprocess.run([sys.executable, "-m", "tests.support.internal_errors.planted"], env={}, check=True)
 
 
 @on_each_loop

@@ -8,9 +8,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests import waiting
 from tests.agent.agent_cluster import VirtualLoop
-from tests.virtual_time import VirtualTime
+from tests.support import waiting
+from tests.support.virtual_time import VirtualTime
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 __all__ = ["run_on_small_disk"]
 
@@ -33,7 +33,7 @@ def run_on_small_disk(program: str, mount_point: Path, size: str) -> subprocess.
         pytest.skip(f"cannot mount a tmpfs here: {getattr(error, 'stderr', '').strip() or error}")
     return subprocess.run(
         [*command, sys.executable, "-c", program],
-        env=os.environ | {"PYTHONPATH": str(Path(__file__).parents[1])},
+        env=os.environ | {"PYTHONPATH": str(Path(__file__).parents[2])},
         capture_output=True,
         text=True,
         timeout=PATIENCE_S,

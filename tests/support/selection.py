@@ -16,10 +16,10 @@ from pathlib import Path
 
 import pytest
 
-TESTS = Path(__file__).parent
+TESTS = Path(__file__).parents[1]
 
 MARKERS = (
-    "costly: left out by plain `tox`, but not by `late`; see tests/selection.py",
+    "costly: left out by plain `tox`, but not by `late`; see tests/support/selection.py",
     "sampled(every): plain `tox` runs one in so many cases, and the others are `costly`",
 )
 

@@ -1,4 +1,4 @@
-"""The mutants of `tests/mutate.py`."""
+"""The mutants of `tests/support/mutate.py`."""
 
 import socket
 import subprocess
@@ -7,8 +7,8 @@ from types import ModuleType, SimpleNamespace
 
 import pytest
 
-from tests import mutate
-from tests.mutate import ROOT, SWITCH, with_switches
+from tests.support import mutate
+from tests.support.mutate import ROOT, SWITCH, with_switches
 
 SOURCE = '''"""A module."""
 from __future__ import annotations
@@ -42,7 +42,7 @@ def test_each_mutant_changes_one_condition_in_the_changed_lines(monkeypatch):
 # The machine's own listener stands for everything outside.
 CONNECT = """
 import socket, sys
-from tests.mutate import leave_the_network
+from tests.support.mutate import leave_the_network
 
 socket.if_nameindex = lambda: [(1, "lo"), (2, "eth0")]
 leave_the_network()
