@@ -18,7 +18,7 @@ from unittest import mock
 from benchmarks.providers import shortcuts
 from pydrm import ResourceManager
 from pydrm.agent.budgets.spacing import rank
-from tests.limited.budgeted import GROUP, Provider, polls, run, websockets
+from tests.scenarios.rate_limits.budgeted import GROUP, Provider, polls, run, websockets
 
 RATE = 20
 

@@ -22,9 +22,9 @@ from collections import Counter
 from typing import Any
 from unittest import mock
 
-from tests.bystander.troubles import TROUBLES
-from tests.bystander.world import APP, World
-from tests.real_kinds.cluster import run
+from tests.scenarios.built_in_kinds.cluster import run
+from tests.scenarios.isolation.troubles import TROUBLES
+from tests.scenarios.isolation.world import APP, World
 
 PAUSE_MAX_S = 0.25
 

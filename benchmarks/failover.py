@@ -4,7 +4,7 @@ Measures how long a resource has no holder, as seen by the third party. Prints t
     python -m benchmarks.failover [--resources 1000] [--rounds 10] [--ttl 1.5]    (with pydrm installed)
 
 Three nodes, a third party and this script share one machine, so the results only show the order of magnitude.
-tests/acceptance checks that no resource is held twice or lost, without asserting timings.
+tests/scenarios/acceptance checks that no resource is held twice or lost, without asserting timings.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ from aiohttp import web
 
 from pydrm import HttpPoll, ResourceManager
 from pydrm.testing.ports import Ports
-from tests.real_kinds.cluster import Cluster, run
+from tests.scenarios.built_in_kinds.cluster import Cluster, run
 
 VOTERS = 3
 INTERVAL_S = 60

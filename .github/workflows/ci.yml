@@ -65,7 +65,7 @@ jobs:
       - uses: actions/setup-python@v5
         with:
           python-version: "3.15"
-      - run: pip install tox && tox -e platforms -- tests/platforms/test_compose.py
+      - run: pip install tox && tox -e platforms -- tests/scenarios/platforms/test_compose.py
 
   macos:
     runs-on: macos-latest

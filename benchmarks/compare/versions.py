@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.released.history import ROOT, unpack_release
+from tests.scenarios.compatibility.history import ROOT, unpack_release
 
 CHECKOUT = "checkout"
 

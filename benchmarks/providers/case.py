@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, fields
 from typing import Literal
 
-from tests.limited.provider import Bucket, Concurrency, Window
+from tests.scenarios.rate_limits.provider import Bucket, Concurrency, Window
 
 INCIDENT_AT_S = 10
 LONG_POLL_WAIT_S = 50

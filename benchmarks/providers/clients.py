@@ -10,8 +10,8 @@ from benchmarks.providers.case import Case, Status
 from benchmarks.providers.provider import Provider
 from pydrm import HttpPoll, ResourceManager, Webhook, Websocket
 from pydrm.errors import DrmError
-from tests.limited.clients import Naive
-from tests.limited.provider import HOST, now
+from tests.scenarios.rate_limits.clients import Naive
+from tests.scenarios.rate_limits.provider import HOST, now
 from tests.support.virtual_time import VirtualHost, VirtualTime
 
 # These are pydrm's defaults, and the manual's settings for a long poll.

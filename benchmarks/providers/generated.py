@@ -11,7 +11,7 @@ from dataclasses import replace
 from random import Random
 
 from benchmarks.providers.case import LONG_POLL_WAIT_S, Case, Failures, Incident
-from tests.limited.provider import Bucket, Concurrency, Window
+from tests.scenarios.rate_limits.provider import Bucket, Concurrency, Window
 
 
 def generate(seed: int) -> Case:

@@ -1,7 +1,8 @@
 """
 The provider of a `Case`, and the result that its record gives.
 
-Its limits and bans are those of `tests.limited`, with one meter for each scope. Clients call it without sockets.
+Its limits and bans are those of `tests.scenarios.rate_limits`, with one meter for each scope. Clients call it without
+sockets.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from random import Random
 from statistics import fmean
 
 from benchmarks.providers.case import INCIDENT_AT_S, LONG_POLL_WAIT_S, Case, Status
-from tests.limited.provider import Ban, Meter, now
+from tests.scenarios.rate_limits.provider import Ban, Meter, now
 
 STEP_S = 10
 _FAILURE_LATENCY_S = 0.03

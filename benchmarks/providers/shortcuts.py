@@ -38,7 +38,7 @@ from pydrm.handlers.http.client import HttpClient
 from pydrm.handlers.http.response import HttpResponse, RequestFailed
 from pydrm.handlers.websocket.kind import WebsocketKind
 from pydrm.manager.lifecycle import node
-from tests.limited.provider import now
+from tests.scenarios.rate_limits.provider import now
 from tests.support.virtual_time import VirtualHost, VirtualTime
 
 _COMMIT_S = 0.004

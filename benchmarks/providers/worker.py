@@ -16,7 +16,7 @@ from typing import get_args
 from benchmarks.compare.versions import install
 from benchmarks.providers.case import Case, Kind
 from benchmarks.providers.provider import Result
-from tests.released.history import ROOT
+from tests.scenarios.compatibility.history import ROOT
 
 NAIVE = "naive"
 

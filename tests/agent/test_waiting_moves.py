@@ -1,4 +1,8 @@
-"""Which moves wait at a rate limit, and which are exempt. `tests/limited` has the scenarios with a provider."""
+"""
+Which moves wait at a rate limit, and which are exempt.
+
+`tests/scenarios/rate_limits` has the scenarios with a provider.
+"""
 
 import asyncio
 from types import SimpleNamespace

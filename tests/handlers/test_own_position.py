@@ -7,9 +7,9 @@ import asyncio
 import pytest
 
 from pydrm import Fenced, Resource
-from tests.real_kinds.cluster import with_cluster
-from tests.real_kinds.server import Server
-from tests.real_kinds.trace import Trace
+from tests.scenarios.built_in_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.server import Server
+from tests.scenarios.built_in_kinds.trace import Trace
 
 
 def register(drm, where, handled):

@@ -1,4 +1,8 @@
-"""Every kind fails, shows why and when it will retry, is repaired, and works again at once. See also tests/matrix."""
+"""
+Every kind fails, shows why and when it will retry, is repaired, and works again at once.
+
+See also tests/scenarios/failure_rules.
+"""
 
 from __future__ import annotations
 

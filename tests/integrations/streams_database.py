@@ -4,7 +4,7 @@ import contextlib
 
 import psycopg
 
-from tests.docs.postgres_app import Admin
+from tests.scenarios.docs.postgres_app import Admin
 from tests.support.servers import pgbouncer, postgres
 
 SCHEMA = """

@@ -12,9 +12,9 @@ from pydrm.integrations.postgres import BacklogTable, Database
 from pydrm.integrations.postgres import backlog_policy as policy
 from pydrm.integrations.postgres.backlog_policy import Health, excess_of, health_of, room_of, usage_of
 from pydrm.integrations.postgres.backlog_rows import CREATE
-from tests.docs.pages import ROOT
-from tests.real_kinds.cluster import with_cluster
-from tests.real_kinds.receiver import Receiver
+from tests.scenarios.built_in_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.receiver import Receiver
+from tests.scenarios.docs.pages import ROOT
 
 
 def backlog(pending=0, *, untried=0, size=0, dead_letters=0, offloaded=0):

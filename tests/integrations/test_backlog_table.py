@@ -23,7 +23,7 @@ from pydrm.integrations.postgres import (
 from pydrm.integrations.postgres.backlog_rows import BacklogRows
 from pydrm.manager.api.offload import Offload
 from tests.integrations.streams_database import new_tables, servers
-from tests.real_kinds.receiver import Receiver
+from tests.scenarios.built_in_kinds.receiver import Receiver
 from tests.support.waiting import PATIENCE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]

@@ -17,9 +17,9 @@ from pydrm import Temporary
 from pydrm.integrations._priority import Priority
 from pydrm.integrations.oauth import OAuth, PostgresStore
 from pydrm.integrations.postgres import Database
-from tests.docs.grants import TABLE
-from tests.docs.postgres_app import Admin
 from tests.integrations.strict_provider import Provider
+from tests.scenarios.docs.grants import TABLE
+from tests.scenarios.docs.postgres_app import Admin
 from tests.support.seeds import seeds
 from tests.support.servers import postgres
 from tests.support.waiting import PATIENCE_S, until

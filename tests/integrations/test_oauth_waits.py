@@ -7,7 +7,7 @@ import pytest
 
 from pydrm import Temporary
 from pydrm.integrations.oauth import Grant, OAuth, locks
-from tests.docs.grants import use_clock
+from tests.scenarios.docs.grants import use_clock
 from tests.support.virtual_time import run_with_virtual_clock
 
 

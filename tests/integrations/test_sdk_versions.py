@@ -2,13 +2,13 @@
 
 import re
 
-from tests.docs.pages import ROOT
+from tests.scenarios.docs.pages import ROOT
 
 
 def test_modules_manual_and_oldest_requirements_agree():
     sources = "".join(path.read_text() for path in (ROOT / "pydrm/integrations").glob("*.py"))
     manual = (ROOT / "docs/chat-bots.md").read_text()
-    requirements = (ROOT / "tests/sdks/requirements-oldest.txt").read_text()
+    requirements = (ROOT / "tests/scenarios/sdks/requirements-oldest.txt").read_text()
 
     required = dict(re.findall(r'requiring\(__name__, "(.+?)", "(.+?)"\)', sources))
     documented = dict(re.findall(r"^\| (\S+) ([\d.]+)\+", manual, re.MULTILINE))

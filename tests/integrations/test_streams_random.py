@@ -1,8 +1,8 @@
 """
 Seeded runs of `Streams` with real locks, behind a real PgBouncer, and a planted fault for each of its safety rules.
 
-The holders are recorded, so that a step decides where each one stops. tests/docs/test_exactly_once.py has a random test
-with whole nodes.
+The holders are recorded, so that a step decides where each one stops. tests/scenarios/docs/test_exactly_once.py has a
+random test with whole nodes.
 """
 
 import asyncio

@@ -8,7 +8,7 @@ from pydrm import Temporary
 from pydrm.integrations.oauth import endpoint, request_token
 from pydrm.integrations.oauth.endpoint import REQUEST_S, ResponseLost
 from pydrm.integrations.oauth.hangs import Hangs
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 
 
 class Endpoint:

@@ -10,8 +10,8 @@ from aiohttp import web
 from pydrm import Resource, Unavailable, Webhook, Websocket
 from pydrm.core.state.records import events
 from pydrm.manager.backpressure import ADDRESSES_MAX, WAITING_MAX
-from tests.matrix.third_party import SIGNING_KEY
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
+from tests.scenarios.failure_rules.third_party import SIGNING_KEY
 
 # The store has room for 20 events, so a call waits once it has 17.
 ROOM, NEARLY_FULL = 20, 17

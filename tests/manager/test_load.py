@@ -67,5 +67,5 @@ def test_an_admin_port_that_is_in_use_is_an_error_of_the_start():
 
 
 def test_type_checkers_know_every_setting() -> None:
-    """If this fails, add the new setting to `Arguments`. tests/editor/typos.py shows its effect."""
+    """If this fails, add the new setting to `Arguments`. tests/scenarios/type_hints/typos.py shows its effect."""
     assert {*Arguments.__annotations__} == {name for name in attrs.fields_dict(Config) if not name.startswith("_")}

@@ -7,7 +7,7 @@ import pytest
 
 from pydrm import HttpPoll, InvalidResource, Resource, ResourceManager, Websocket
 from pydrm.testing.ports import Ports
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 from tests.support.virtual_time import VirtualHost
 
 

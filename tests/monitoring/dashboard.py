@@ -6,7 +6,7 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from tests.docs.pages import ROOT
+from tests.scenarios.docs.pages import ROOT
 
 __all__ = ["PANELS", "expression", "is_instant"]
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.docs.pages import ROOT
+from tests.scenarios.docs.pages import ROOT
 
 LOGGER = re.compile(r"(?:^|\.)_?log(?:ger)?$", re.IGNORECASE)
 # Names that are built at run time, and what they can become.

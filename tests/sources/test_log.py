@@ -8,7 +8,7 @@ from aiohttp import web
 
 from pydrm import HttpSource, Resource
 from pydrm.agent.handles.outage_log import _WAYS_MAX, NAMED_MAX
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 
 pytestmark = pytest.mark.slow
 

@@ -1,4 +1,4 @@
-"""`refresh` and the mass-deletion guard on one node. tests/simulation/test_refresh.py has failovers."""
+"""`refresh` and the mass-deletion guard on one node. tests/scenarios/simulation/test_refresh.py has failovers."""
 
 from __future__ import annotations
 

@@ -46,7 +46,13 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 # These tests run pydrm in other processes, where no mutant is active.
-IGNORED = ("tests/acceptance", "tests/docs", "tests/kubernetes", "tests/platforms", "tests/sdks")
+IGNORED = (
+    "tests/scenarios/acceptance",
+    "tests/scenarios/docs",
+    "tests/scenarios/kubernetes",
+    "tests/scenarios/platforms",
+    "tests/scenarios/sdks",
+)
 FIRST_RUN_TIMEOUT_S = 120
 WAITING_COST = 0.05  # in the budget, relative to computing
 MEMORY_BYTES_MAX = 3 << 30  # a mutant may allocate in an endless loop

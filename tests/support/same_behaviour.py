@@ -42,7 +42,7 @@ from benchmarks.providers.generated import generate
 from benchmarks.providers.named import NAMED
 from benchmarks.providers.provider import Provider
 from pydrm.testing.simulation.faults import live
-from tests.released.history import ROOT
+from tests.scenarios.compatibility.history import ROOT
 from tests.support.virtual_time import VirtualTime
 
 _PROFILES = ("everything", "third_party", "refusals", "operators", "closing", "webhooks", "messages", "sources")

@@ -23,8 +23,14 @@ MARKERS = (
     "sampled(every): plain `tox` runs one in so many cases, and the others are `costly`",
 )
 
-SLOW_FOLDERS = ("acceptance", "docs", "kubernetes", "platforms", "simulation")
-PURE_FOLDERS = ("core", "simulation")
+SLOW_FOLDERS = (
+    "scenarios/acceptance",
+    "scenarios/docs",
+    "scenarios/kubernetes",
+    "scenarios/platforms",
+    "scenarios/simulation",
+)
+PURE_FOLDERS = ("core", "scenarios/simulation")
 
 SLOW_FILE = re.compile(r"^pytestmark = \[?(pytest\.mark\.\w+, )*pytest\.mark\.slow\b", re.MULTILINE)
 WITHOUT_SLOW = re.compile(r"((not )?\w+ and )*not slow( and (not )?\w+)*")
@@ -46,7 +52,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     if not WITHOUT_SLOW.fullmatch(config.option.markexpr) or not collection_path.match("test_*.py"):
         return None
     source = collection_path.read_text("utf-8")
-    if SLOW_FILE.search(source) or (_folder_of(collection_path) in SLOW_FOLDERS and "mark.smoke" not in source):
+    if SLOW_FILE.search(source) or (folder_of(collection_path) in SLOW_FOLDERS and "mark.smoke" not in source):
         return True
     return None
 
@@ -74,12 +80,16 @@ def pytest_pycollect_makeitem() -> Iterator[None]:
 
 def mark_by_folder(item: pytest.Item) -> None:
     """Apply the markers that hold for a whole folder."""
-    folder = _folder_of(item.path)
+    folder = folder_of(item.path)
     if folder in SLOW_FOLDERS and not item.get_closest_marker("smoke"):
         item.add_marker("slow")
     if folder in PURE_FOLDERS:
         item.add_marker("pure")
 
 
-def _folder_of(path: Path) -> str:
-    return path.parts[len(TESTS.parts)]
+def folder_of(path: Path) -> str:
+    """Return the folder of a test file's suite, such as `core` or `scenarios/docs`."""
+    parts = path.parts[len(TESTS.parts) :]
+    if parts[0] == "scenarios":
+        return f"scenarios/{parts[1]}"
+    return parts[0]

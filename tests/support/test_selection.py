@@ -12,7 +12,7 @@ from tests.support import selection
 def is_ignored(tmp_path, monkeypatch, expression, folder, source):
     monkeypatch.setattr(selection, "TESTS", tmp_path)
     path = tmp_path / folder / "test_it.py"
-    path.parent.mkdir()
+    path.parent.mkdir(parents=True)
     path.write_text(source)
     return bool(selection.pytest_ignore_collect(path, SimpleNamespace(option=SimpleNamespace(markexpr=expression))))
 
@@ -40,8 +40,8 @@ def test_slow_file_is_only_ignored_if_no_slow_test_can_be_selected(tmp_path, mon
         ("agent", "pytestmark = [pytest.mark.pure, pytest.mark.slow]\n", True),
         ("agent", "@pytest.mark.slow\ndef test_it(): ...\n", False),
         ("agent", "class TestIt:\n    pytestmark = pytest.mark.slow\n", False),
-        ("docs", "def test_it(): ...\n", True),
-        ("docs", "@pytest.mark.smoke\ndef test_it(): ...\n", False),
+        ("scenarios/docs", "def test_it(): ...\n", True),
+        ("scenarios/docs", "@pytest.mark.smoke\ndef test_it(): ...\n", False),
     ],
 )
 def test_file_is_only_ignored_if_all_its_tests_are_slow(tmp_path, monkeypatch, folder, source, ignores):

@@ -1,4 +1,4 @@
-"""What a debugger stops at a breakpoint; tests/acceptance/test_host_app.py has a real one."""
+"""What a debugger stops at a breakpoint; tests/scenarios/acceptance/test_host_app.py has a real one."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ from pydrm import ConfigurationError, Resource
 from pydrm.testing.conformance import check_kind
 from pydrm.testing.fixtures import pydrm_hold
 from pydrm.text.wording import UNKNOWN_CAUSE
-from tests.docs.pages import blocks
+from tests.scenarios.docs.pages import blocks
 from tests.support.virtual_time import VirtualTime
 
 __all__ = ["pydrm_hold"]

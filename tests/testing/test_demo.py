@@ -1,4 +1,4 @@
-"""The demo's arguments and its two views. tests/acceptance runs the whole demo."""
+"""The demo's arguments and its two views. tests/scenarios/acceptance runs the whole demo."""
 
 from __future__ import annotations
 

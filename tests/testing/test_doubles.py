@@ -10,7 +10,7 @@ from pydrm.handlers.custom import kind_of
 from pydrm.system.clock import SystemClock
 from pydrm.testing.held.handle import Held
 from pydrm.testing.recorded import RecordedHold, recorded_message
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 from tests.support.enum_members import as_members
 
 CALLS = {

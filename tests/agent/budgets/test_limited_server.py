@@ -10,7 +10,7 @@ import pytest
 from aiohttp import web
 
 from pydrm import HttpPoll, Webhook, Websocket
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 
 
 @pytest.mark.parametrize("kind", ["webhook", "websocket"])

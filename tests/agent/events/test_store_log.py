@@ -9,7 +9,7 @@ from aiohttp import web
 
 from pydrm import Webhook
 from pydrm.sources import unlisted
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 
 
 @pytest.fixture(autouse=True)

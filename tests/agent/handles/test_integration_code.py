@@ -6,7 +6,7 @@ from types import FunctionType
 import pytest
 
 from pydrm import Permanent, Resource
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 
 
 def in_module(name, function):

@@ -12,7 +12,7 @@ from pydrm.core.commands.nodes import Describe, Even
 from pydrm.core.commands.resources import Place
 from pydrm.core.protocol_history import Since
 from tests.agent.agent_cluster import Actor, AgentCluster, run_scenario
-from tests.real_kinds.references import references
+from tests.scenarios.built_in_kinds.references import references
 
 
 class Feed:

@@ -1,4 +1,4 @@
-"""`EarlyClose`: handlers that wait for a renewal. tests/simulation covers the closing."""
+"""`EarlyClose`: handlers that wait for a renewal. tests/scenarios/simulation covers the closing."""
 
 from __future__ import annotations
 

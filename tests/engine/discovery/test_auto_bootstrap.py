@@ -1,4 +1,8 @@
-"""`AutoBootstrap` of one replica, and what a connection to a silent pod proves. tests/simulation covers clusters."""
+"""
+`AutoBootstrap` of one replica, and what a connection to a silent pod proves.
+
+tests/scenarios/simulation covers clusters.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`Discovery` of one replica, with a fake transport and resolver. tests/simulation covers whole clusters."""
+"""`Discovery` of one replica, with a fake transport and resolver. tests/scenarios/simulation covers whole clusters."""
 
 from __future__ import annotations
 

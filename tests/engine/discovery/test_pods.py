@@ -1,4 +1,4 @@
-"""The decision whether replicas may create a cluster by themselves. tests/simulation covers the timing."""
+"""The decision whether replicas may create a cluster by themselves. tests/scenarios/simulation covers the timing."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`VoteKeeper` of one replica, with a fake Raft and transport. tests/simulation covers whole clusters."""
+"""`VoteKeeper` of one replica, with a fake Raft and transport. tests/scenarios/simulation covers whole clusters."""
 
 from __future__ import annotations
 

@@ -8,8 +8,8 @@ from functools import wraps
 import pytest
 
 from pydrm import Resource
-from tests.matrix.third_party import ThirdParty
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
+from tests.scenarios.failure_rules.third_party import ThirdParty
 from tests.support.waiting import until
 
 

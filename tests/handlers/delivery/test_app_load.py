@@ -13,7 +13,7 @@ import pytest
 
 from pydrm.handlers.delivery import turn_length
 from tests.handlers.delivery.busy_node import BusyNode
-from tests.real_kinds.cluster import run
+from tests.scenarios.built_in_kinds.cluster import run
 
 SECONDS = 20
 PAGE_S = 0.01

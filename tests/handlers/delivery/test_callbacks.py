@@ -11,7 +11,7 @@ from pydrm.agent.handles.message import Message
 from pydrm.errors import ConfigurationError
 from pydrm.handlers.delivery.callbacks import Callbacks
 from tests.handlers.delivery.feed import Feed
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 
 
 async def on_trade(message: Message) -> None:

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from tests.handlers.delivery.feed import Feed
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.failure_log import QUIET_S
 from tests.agent.handles.handlers import in_virtual_time, start
 from tests.handlers.delivery.feed import Feed
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 
 
 async def store(message):

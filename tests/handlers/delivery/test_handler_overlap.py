@@ -6,7 +6,7 @@ import itertools
 import pytest
 
 from pydrm import Resource
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 
 
 async def move(cluster, *, callback_s, backlog=0, every_s=999, redelivered=False, wait_s=4, blocks=False):

@@ -6,7 +6,7 @@ import pytest
 
 from pydrm.agent.handles.handle import NO_POSITION
 from tests.handlers.delivery.feed import Feed
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 
 pytestmark = pytest.mark.parametrize("kind", ["websocket", "http_stream"])
 

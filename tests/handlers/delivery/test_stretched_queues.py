@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from tests.handlers.delivery.busy_node import BusyNode
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 
 PER_S = 50
 COUNT = 500

@@ -8,7 +8,7 @@ import pytest
 from pydrm.agent.handles.running_work import RunningWork
 from pydrm.handlers.delivery.turns import Turns
 from tests.handlers.delivery.busy_node import BusyNode
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 
 # Five callbacks use up a short turn, and a sleeping task of the app waits for at most three turns.
 CALLBACK_S = 0.0041

@@ -16,7 +16,7 @@ from pydrm.handlers.delivery.consumer import Consumer
 from tests.handlers.delivery.busy_node import BusyNode
 from tests.handlers.delivery.feed import Feed
 from tests.handlers.http_server import site
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 from tests.support.servers import redis_server
 from tests.support.waiting import until
 

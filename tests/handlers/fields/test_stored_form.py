@@ -11,7 +11,7 @@ from pydrm.engine import resource_of
 from pydrm.handlers.fields.stored_form import CONVERSIONS
 from pydrm.handlers.fields.table import changed_fields, number_fields
 from pydrm.kinds.described import CommonFields
-from tests.released.definitions import RESOURCES, manager_of_all_kinds
+from tests.scenarios.compatibility.definitions import RESOURCES, manager_of_all_kinds
 
 DURATIONS = sorted(
     CONVERSIONS.keys() - {"count", "give_up_after", "max_bytes", "max_pages", "max_size", "priority", "queue"}

@@ -6,7 +6,7 @@ import pytest
 from aiohttp import web
 
 from pydrm import HttpPoll, HttpSource, HttpStream, Webhook
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 
 
 @with_cluster

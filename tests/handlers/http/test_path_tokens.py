@@ -7,7 +7,7 @@ import pytest
 
 from pydrm import HttpSource, Temporary
 from pydrm.handlers.http.path_tokens import path_tokens_redacted
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 
 TOKEN, OTHER = "made4Up7ForThisTest0Only", "another9Invented2Word"
 

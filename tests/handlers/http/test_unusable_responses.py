@@ -8,7 +8,7 @@ from aiohttp import web
 
 from pydrm import HttpPoll, HttpSource, HttpStream
 from pydrm.handlers.fields import address_guard
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 
 RESPONSES = {
     "error": {"status": 500},

@@ -1,4 +1,8 @@
-"""The rules that separate polls which collide at a rate limit. `tests/limited` has their effect on whole clusters."""
+"""
+The rules that separate polls which collide at a rate limit.
+
+`tests/scenarios/rate_limits` has their effect on whole clusters.
+"""
 
 from __future__ import annotations
 

@@ -13,7 +13,7 @@ from pydrm import HttpPoll, Temporary
 from pydrm.handlers.delivery.decoding import LARGE_BYTES, decoded
 from pydrm.handlers.http_poll import notifier
 from tests.handlers.delivery.busy_node import BusyNode
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 
 
 async def serve(request):

@@ -9,7 +9,7 @@ from aiohttp import web
 
 from pydrm import HttpPoll
 from pydrm.testing.ports import Ports
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 
 pytestmark = pytest.mark.slow
 

@@ -18,7 +18,7 @@ from websockets.uri import parse_uri
 from pydrm import Resource, ResourceManager
 from pydrm.sources.formats.yaml_loader import load_yaml
 from tests.handlers.self_signed import SelfSigned
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 from tests.support.waiting import until
 
 SECRET = "whsec_" + "A" * 32

@@ -8,7 +8,7 @@ import pytest
 from aiohttp import web
 
 from pydrm import Webhook
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 
 
 async def start(cluster, requests, attempts, **fields):

@@ -15,7 +15,7 @@ from pydrm.handlers.webhook.schedule import CatchUp
 from tests.handlers.virtual_node import run
 from tests.handlers.webhook.customer import hook
 from tests.handlers.webhook.deliveries import SECRET, dead, deliveries
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 
 
 class Receiver:

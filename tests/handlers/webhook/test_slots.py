@@ -10,7 +10,7 @@ from pydrm.handlers.webhook import kind
 from pydrm.handlers.webhook.dispatcher import Dispatcher
 from pydrm.handlers.webhook.slots import Slots
 from tests.handlers.webhook.deliveries import SECRET
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 
 
 def webhook(address, id, **fields):

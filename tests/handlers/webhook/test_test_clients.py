@@ -17,7 +17,7 @@ from pydrm.cli.main import main
 from tests.handlers.webhook.customer import Receiver, ping
 from tests.handlers.webhook.customer import hook as customer_hook
 from tests.handlers.webhook.deliveries import SECRET, hook, run, verified
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 
 
 @with_cluster

@@ -10,7 +10,7 @@ from aiohttp import web
 
 from pydrm.handlers.webhook.window import Window
 from tests.handlers.webhook.customer import Receiver, hook
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 
 ONE_WORKER = [(0, at) for at in range(2, 15, 2)]
 

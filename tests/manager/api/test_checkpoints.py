@@ -9,8 +9,8 @@ import pytest
 from redis.asyncio import Redis
 
 from pydrm import InvalidResource, Permanent, RedisStream, Resource, ResourceManager
-from tests.matrix.third_party import ThirdParty
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
+from tests.scenarios.failure_rules.third_party import ThirdParty
 from tests.support.servers import redis_server
 from tests.support.waiting import until
 

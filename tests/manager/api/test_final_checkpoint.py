@@ -6,7 +6,7 @@ import contextlib
 import pytest
 
 from pydrm import Resource
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 
 
 async def resumed_after_move(cluster, first_run):

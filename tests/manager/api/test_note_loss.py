@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from pydrm import Resource
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 
 
 async def start(cluster, at_close=lambda hold: None):

@@ -7,7 +7,7 @@ import asyncio
 from aiohttp import web
 
 from pydrm import Resource
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 
 
 async def accept(request):

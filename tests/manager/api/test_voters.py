@@ -13,7 +13,7 @@ from pydrm.errors import ClusterRefused, DrmError
 from pydrm.manager.manager import ResourceManager
 from pydrm.system.clock import Clock
 from pydrm.testing.simulation import SimulatedCluster
-from tests.simulation.build import leader
+from tests.scenarios.simulation.build import leader
 
 pytestmark = pytest.mark.pure
 

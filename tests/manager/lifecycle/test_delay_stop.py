@@ -9,7 +9,7 @@ import pytest
 
 from pydrm import Resource, delay_stop
 from pydrm.system.stop_delays import delaying_tasks
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 
 
 def delayed_by(work):

@@ -1,4 +1,4 @@
-"""The pod list client, against a fake API server. tests/kubernetes uses the real one."""
+"""The pod list client, against a fake API server. tests/scenarios/kubernetes uses the real one."""
 
 from __future__ import annotations
 

@@ -10,8 +10,8 @@ import pytest
 from pydrm import Hold, Resource, ResourceManager, Webhook
 from tests.handlers.webhook.customer import Receiver
 from tests.handlers.webhook.customer import hook as webhook
-from tests.matrix.third_party import SIGNING_KEY
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
+from tests.scenarios.failure_rules.third_party import SIGNING_KEY
 from tests.support.virtual_time import VirtualHost, VirtualTime
 
 

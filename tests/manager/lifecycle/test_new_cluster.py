@@ -12,8 +12,8 @@ from pydrm import Fenced, Resource, ResourceManager, Unavailable
 from pydrm.agent.leader import upgrade
 from pydrm.manager.lifecycle.new_cluster import PROTOCOL_TIMEOUT_S
 from pydrm.testing.simulation import SimulatedCluster
-from tests.matrix.third_party import SIGNING_KEY
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
+from tests.scenarios.failure_rules.third_party import SIGNING_KEY
 from tests.support.virtual_time import VirtualHost
 
 SOURCE = Resource("hooks", kind="source.database", poll=1, allow_secrets=True)

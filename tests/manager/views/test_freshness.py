@@ -11,7 +11,7 @@ from pydrm import Resource, ResourceManager, Unavailable
 from pydrm.manager.dispatch import CutOff
 from pydrm.manager.views.freshness import GRACE_S
 from pydrm.system.admin_requests import ACCEPTS_STALE
-from tests.real_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.cluster import with_cluster
 from tests.support.virtual_time import VirtualHost
 
 LEASE_S = 3

@@ -1,4 +1,4 @@
-"""Checks that an example logs no warning. tests/examples/test_logs.py requires that for every example."""
+"""Checks that an example logs no warning. tests/scenarios/examples/test_logs.py requires that for every example."""
 
 import contextlib
 import json
@@ -7,9 +7,10 @@ import tempfile
 from collections.abc import Collection, Iterator
 from pathlib import Path
 
-from tests.docs.pages import ROOT
+from tests.scenarios.docs.pages import ROOT
 
-# A busy machine causes these in any program. tests/examples/test_outages.py allows none, because its time is virtual.
+# A busy machine causes these in any program. tests/scenarios/examples/test_outages.py allows none, because its time is
+# virtual.
 OVERLOAD = {
     *("disk.slow", "link.slow", "node.blocked", "node.joining", "request.unanswered"),
     *("node.closing_early", "node.fenced", "node.lease_ended", "callback.abandoned", "node.messages_lost"),

@@ -1,0 +1,280 @@
+"""Three clients of a `Provider` with the same methods: whole nodes, agents alone, and a client without pydrm."""
+
+import asyncio
+import contextlib
+import itertools
+import tempfile
+from random import Random
+
+from msgspec.structs import replace
+
+from pydrm import HttpPoll, ResourceManager, Webhook, Websocket
+from pydrm.agent.handles.failure import FailedAttempt
+from pydrm.core.commands.nodes import Even, Join, Resign
+from pydrm.core.commands.resources import Place
+from pydrm.core.decide.protocol import PROTOCOL
+from pydrm.core.state.records.assignments import Phase
+from pydrm.errors import DrmError
+from pydrm.handlers.websocket.kind import error_for
+from pydrm.testing.ports import Ports
+from tests.agent.agent_cluster import Actor, AgentCluster
+from tests.scenarios.rate_limits.provider import HOST, now
+from tests.support.virtual_time import VirtualHost
+
+# The defaults of a node.
+LEASE_TTL_S = 3
+DRAIN_TIMEOUT_S = 20
+HAND_OVER_S = 14
+EVEN_AFTER_S = 60
+
+
+class Nodes:
+    """
+    Whole nodes with default settings, the built-in kinds and real sockets.
+
+    Attributes:
+        managers: The running nodes, by name.
+    """
+
+    def __init__(self, trial, provider, clock):
+        self.managers = {}
+        self._trial = trial
+        self._provider = provider
+        self._clock = clock
+        self._crashed = []
+
+    @property
+    def drm(self):
+        return next(iter(self.managers.values()))
+
+    @contextlib.asynccontextmanager
+    async def running(self):
+        with tempfile.TemporaryDirectory() as self._directory, Ports() as ports:
+            self._peers = {name: f"{HOST}:{ports.reserve()}" for name in self._trial.node_names}
+            async with self._provider.serving() as self._address:
+                try:
+                    await asyncio.gather(*map(self.start, self._peers))
+                    if rate := self._trial.budget:
+                        await self.drm.budgets.set(HOST, connects_per_second=rate)
+                    await asyncio.sleep(LEASE_TTL_S + 1)
+                    await self.drm.balance()
+                    yield
+                finally:
+                    await asyncio.gather(*(drm.stop() for drm in [*self.managers.values(), *self._crashed]))
+
+    async def start(self, name):
+        self.managers[name] = ResourceManager(
+            cluster="limits",
+            node=name,
+            bind=self._peers[name],
+            peers=self._peers,
+            data_dir=f"{self._directory}/{name}",
+            host=VirtualHost(self._clock, f"{name}{self._trial.seed}{now():.0f}"),
+        )
+        await self.managers[name].start()
+
+    async def stop(self, name):
+        await self.managers.pop(name).stop()
+
+    async def crash(self, name):
+        self._crashed.append(drm := self.managers.pop(name))
+        drm._running().fail(DrmError("crashed"))
+
+    def balance(self):
+        self._balancing = asyncio.create_task(self.drm.balance())
+
+    def is_moving(self):
+        return _is_moving(self.drm._running().engine.state)
+
+    async def add_websockets(self):
+        await self.drm.add(
+            [Websocket(name, url=f"ws://{self._address}/{name}", **self._trial.fields) for name in self._provider.names]
+        )
+
+    async def add_polls(self, interval_s):
+        fields = {"interval": interval_s, **self._trial.fields}
+        await self.drm.add([HttpPoll(name, url=self._url(name), **fields) for name in self._provider.names])
+
+    async def add_webhooks(self):
+        fields = {"secret": "whsec_" + "A" * 32, "allow": [f"{HOST}/32"], **self._trial.fields}
+        await self.drm.add([Webhook(name, url=self._url(name), topics=name, **fields) for name in self._provider.names])
+
+    async def publish(self, name):
+        await self.drm.publish(name, {})
+
+    def _url(self, name):
+        return f"http://{self._address}/{name}"
+
+
+class Agents(AgentCluster):
+    """The real agents and state machine, without Raft or sockets. Much faster than `Nodes`, but only for websockets."""
+
+    def __init__(self, trial, provider):
+        super().__init__()
+        self.state.set_settings(replace(self.state.settings, protocol=PROTOCOL, lease_ttl_ms=LEASE_TTL_S * 1000))
+        self._trial = trial
+        self._provider = provider
+        self._random = Random(trial.seed)
+        self._rebalancing = None
+        self._actor = Actor()
+        self._actor.script = self._attempt
+        self._actor.held_back_as = lambda resource: HOST
+        self._actor.only_guarded_sockets = True
+
+    def do(self, command):
+        if isinstance(command, Join):
+            command = replace(command, protocol=PROTOCOL, lease_ttl_ms=LEASE_TTL_S * 1000)
+        return super().do(command)
+
+    @contextlib.asynccontextmanager
+    async def running(self):
+        self._leader = self.lead(0.1)
+        for name in self._trial.node_names:
+            await self.start(name)
+        if self._trial.budget:
+            self.limit(HOST, connects_per_s=self._trial.budget)
+        await asyncio.sleep(LEASE_TTL_S + 1)
+        self.balance()
+        yield
+
+    async def start(self, name):
+        agent = self.add_node(name, self._actor).agent
+        agent._node.random.seed(f"{name}{self._trial.seed}{now()}")
+        agent.budgets_changed(list(self.state.budgets))
+        self.do(Place())
+        if self._rebalancing is not None:
+            self._rebalancing.cancel()
+        self._rebalancing = asyncio.get_running_loop().call_later(EVEN_AFTER_S, self.balance)
+
+    async def stop(self, name):
+        agent = self.nodes[name].agent
+        if len(self.nodes) > 1:
+            agent.hand_over_by(now() + HAND_OVER_S)
+            self.drain(name)
+            await wait_while(lambda: self.state.held_count(name, agent.incarnation), DRAIN_TIMEOUT_S, every_s=0.05)
+        await agent.close()
+        self.do(Resign(name, agent.incarnation))
+        self.nodes.pop(name).task.cancel()
+
+    async def crash(self, name):
+        self._crashed = self.nodes.pop(name)
+        self._crashed.lose_lease()
+        await asyncio.sleep(LEASE_TTL_S)
+        self._crashed.expire()
+
+    def balance(self):
+        self.do(Even(self.state.next_incarnation - 1))
+
+    def is_moving(self):
+        return _is_moving(self.state)
+
+    async def add_websockets(self):
+        for first in range(0, self._trial.count, 500):
+            self.add(*self._provider.names[first : first + 500], group=HOST, host=HOST, **self._trial.fields)
+
+    async def _attempt(self, hold):
+        status, wait_s = await self._provider.request(hold.resource.id)
+        failure = FailedAttempt(
+            f"HTTP {status}", status, retry_after_s=wait_s if status in (429, 503) else None, reached=True
+        )
+        if status == 200:
+            hold.ready()
+            await self._provider.hold(hold.resource.id)
+            hold._lost()
+            failure = FailedAttempt("the connection was lost")
+        raise error_for(failure, hold, self._random, has_hook=False)
+
+
+class Naive:
+    """
+    Fixed shards whose resources retry alone, with the backoff of `websockets` and more jitter.
+
+    A shard's replacement is ready as soon as it stops, and `LEASE_TTL_S` after it crashes. Nothing is rebalanced.
+    """
+
+    # The range of the factor for each delay.
+    JITTER = (0.5, 1.5)
+
+    def __init__(self, trial, provider):
+        self._trial = trial
+        self._provider = provider
+        self._random = Random(trial.seed)
+        self._node_of = dict(zip(provider.names, itertools.cycle(trial.node_names)))
+        self._connections = {}
+        self._requests = []
+
+    def running(self):
+        return contextlib.nullcontext()
+
+    async def start(self, name):
+        pass
+
+    async def stop(self, name, down_s=0.01):
+        shard = [resource for resource in self._connections if self._node_of[resource] == name]
+        for resource in shard:
+            self._connections[resource].cancel()
+        await asyncio.sleep(down_s)
+        self._connect(shard)
+
+    async def crash(self, name):
+        await self.stop(name, LEASE_TTL_S)
+
+    def balance(self):
+        pass
+
+    def is_moving(self):
+        return False
+
+    async def add_websockets(self):
+        self._connect(self._provider.names)
+
+    async def add_polls(self, interval_s):
+        for name in self._provider.names:
+            self._requests.append(asyncio.create_task(self._repeat(name, lambda _: asyncio.sleep(interval_s))))
+
+    async def add_webhooks(self):
+        pass
+
+    async def publish(self, name):
+        self._requests.append(asyncio.create_task(self._retry(name)))
+
+    def _connect(self, names):
+        for name in names:
+            self._connections[name] = asyncio.create_task(self._repeat(name, self._hold))
+
+    async def _hold(self, name):
+        await self._provider.hold(name)
+
+    async def _repeat(self, name, after_success):
+        while True:
+            await self._retry(name)
+            await after_success(name)
+
+    async def _retry(self, name, **details):
+        for delay_s in self._backoff():
+            status, wait_s = await self._request(name, **details)
+            if status == 200:
+                return
+            await asyncio.sleep(wait_s + delay_s * self._random.uniform(*self.JITTER))
+
+    async def _request(self, name):
+        return await self._provider.request(name)
+
+    def _backoff(self):
+        """Yield the delays of `websockets.client.backoff`, which cannot be seeded."""
+        yield 5 * self._random.random()
+        delay_s = 3.1
+        while True:
+            yield delay_s
+            delay_s = min(delay_s * 1.618, 90)
+
+
+async def wait_while(condition, seconds, every_s=0.25):
+    """Return when *condition* is false, or after *seconds*."""
+    end = now() + seconds
+    while now() < end and condition():
+        await asyncio.sleep(every_s)
+
+
+def _is_moving(state):
+    return any(one.phase in (Phase.OPENING, Phase.RELEASING) for one in state.assignments.values())
