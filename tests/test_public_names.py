@@ -13,6 +13,16 @@ import pydrm
 
 # The faces of a manager, such as `drm.voters`: nobody makes one, and their names say what they are.
 FACES = ["budgets", "settings", "voters", "webhooks"]
+MODULES = [
+    "pydrm",
+    "pydrm.admin",
+    "pydrm.config",
+    "pydrm.integrations.oauth",
+    "pydrm.integrations.postgres",
+    "pydrm.testing",
+    "pydrm.testing.conformance",
+    "pydrm.testing.fixtures",
+]
 
 
 def test_every_type_that_a_call_returns_can_be_imported_from_pydrm():
@@ -34,6 +44,21 @@ def test_the_reference_has_every_public_name():
     drm = pydrm.ResourceManager(cluster="c", node="a")
 
     assert set(pydrm.__all__) | {type(getattr(drm, face)).__name__ for face in FACES} <= named
+
+
+def test_every_public_signature_can_be_inspected():
+    """Frameworks and pytest plugins call `inspect.signature`, which evaluates the annotations."""
+    drm, client = pydrm.ResourceManager(cluster="c", node="a"), pydrm.Client("8001")
+    modules = [import_module(name) for name in MODULES]
+    public = [getattr(module, name) for module in modules for name in module.__all__]
+    public += [type(getattr(owner, face)) for owner in (drm, client) for face in FACES]
+    functions = [inspect.unwrap(one) for one in public if not inspect.isclass(one)]
+    for owner in filter(inspect.isclass, public):
+        functions += [one for name, one in inspect.getmembers(owner) if name == "__init__" or name[0] != "_"]
+
+    signatures = {one.__qualname__: inspect.signature(one) for one in functions if inspect.isfunction(one)}
+
+    assert {"ResourceManager.collector", "Budgets.list", "pydrm_node"} <= signatures.keys()
 
 
 def _collect(owner: type, returned: dict[type, str]) -> None:

@@ -21,7 +21,7 @@ __all__ = ["pydrm_client", "pydrm_connect", "pydrm_hold", "pydrm_message", "pydr
 
 
 @pytest.fixture
-def pydrm_hold() -> Callable[..., RecordedHold]:
+def pydrm_hold() -> "Callable[..., RecordedHold]":
     """
     Return a factory for a `Hold` that can be passed to a handler and records what the handler does with it.
 
@@ -49,7 +49,7 @@ def pydrm_hold() -> Callable[..., RecordedHold]:
 
 
 @pytest.fixture
-def pydrm_message(pydrm_hold: Callable[..., RecordedHold]) -> Callable[..., RecordedMessage]:
+def pydrm_message(pydrm_hold: "Callable[..., RecordedHold]") -> "Callable[..., RecordedMessage]":
     """
     Return a factory for a `Message` that can be passed to a callback. Arguments other than *data* go to `pydrm_hold`.
 
@@ -73,7 +73,7 @@ def pydrm_message(pydrm_hold: Callable[..., RecordedHold]) -> Callable[..., Reco
 
 
 @pytest.fixture
-def pydrm_connect(pydrm_hold: Callable[..., RecordedHold]) -> Callable[..., RecordedConnect]:
+def pydrm_connect(pydrm_hold: "Callable[..., RecordedHold]") -> "Callable[..., RecordedConnect]":
     """
     Return a factory for a `Connect` that can be passed to an `on_connect` hook. Other arguments go to `pydrm_hold`.
 
@@ -112,7 +112,7 @@ def pydrm_connect(pydrm_hold: Callable[..., RecordedHold]) -> Callable[..., Reco
 
 
 @pytest.fixture
-def pydrm_request(pydrm_hold: Callable[..., RecordedHold]) -> Callable[..., RecordedRequest]:
+def pydrm_request(pydrm_hold: "Callable[..., RecordedHold]") -> "Callable[..., RecordedRequest]":
     """
     Return a factory for the `OutgoingRequest` of an `on_request` hook. Other arguments go to `pydrm_hold`.
 
@@ -146,7 +146,7 @@ def pydrm_request(pydrm_hold: Callable[..., RecordedHold]) -> Callable[..., Reco
 
 
 @pytest.fixture
-def pydrm_node() -> Iterator[NodeFactory]:
+def pydrm_node() -> "Iterator[NodeFactory]":
     """
     Return a function that starts a single-node in-memory cluster for the duration of the test; see `NodeFactory`.
 
@@ -163,7 +163,7 @@ def pydrm_node() -> Iterator[NodeFactory]:
 
 
 @pytest.fixture
-def pydrm_client(pydrm_node: NodeFactory, monkeypatch: pytest.MonkeyPatch) -> Callable[..., Client]:
+def pydrm_client(pydrm_node: "NodeFactory", monkeypatch: pytest.MonkeyPatch) -> "Callable[..., Client]":
     """
     Return a function that serves the admin API of a running node on a free port, and returns a `Client` for it.
 

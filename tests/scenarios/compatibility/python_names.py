@@ -14,6 +14,7 @@ import inspect
 import pkgutil
 import re
 import sys
+from annotationlib import Format
 from collections.abc import Container, Iterator
 from functools import cache
 from pathlib import Path, PurePath
@@ -133,7 +134,6 @@ def _facts_from_source(module: str) -> Facts:
     tree = ast.parse(Path(importlib.util.find_spec(module).origin).read_text(encoding="utf-8"))
     tree.body = [item for item in tree.body if re.match(r"__all__ =|(async )?def [^_]", ast.unparse(item))]
     names: dict[str, Any] = {}
-    # `compile` inherits this file's `from __future__ import annotations`, so the SDK's types aren't evaluated.
     exec(compile(tree, module, "exec"), names)
     for exported in names["__all__"]:
         yield from _facts_of(f"{module}.{exported}", names[exported])
@@ -156,7 +156,8 @@ def _facts_of(path: str, thing: Any) -> Facts:
 
 def _function_facts(path: str, function: Any, *, bound: bool) -> Facts:
     yield path, "async function" if inspect.iscoroutinefunction(_bare(function)) else "function"
-    signature = inspect.signature(_bare(function))
+    # The annotations of a chat bot's functions name its SDK, which isn't imported.
+    signature = inspect.signature(_bare(function), annotation_format=Format.STRING)
     if bound and not isinstance(function, staticmethod):
         signature = signature.replace(parameters=list(signature.parameters.values())[1:])
     yield from _argument_facts(path, signature)
