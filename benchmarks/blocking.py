@@ -6,8 +6,6 @@ Compares the memory and idle CPU time of plain `def` handlers and async handlers
 Each row is a new process with a single node, whose handlers only wait for their release.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import multiprocessing

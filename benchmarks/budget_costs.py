@@ -7,8 +7,6 @@ Measures what a budget can cost its group, by the provider's record.
 Three nodes run in virtual time, without Raft or sockets, so the results don't depend on the machine.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import logging

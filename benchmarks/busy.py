@@ -9,8 +9,6 @@ after `stall_timeout`, 5 s here. With --partition the node is also isolated and 
 third party's connection log shows the closed connections and any overlaps.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

@@ -8,8 +8,6 @@ spends on one node's app, including garbage collections, so the machine's load h
 if a pause exceeds 0.25 s, or if a bystander was affected.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

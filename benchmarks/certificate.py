@@ -1,7 +1,5 @@
 """`server_context`: TLS for a benchmark's server on the loopback interface."""
 
-from __future__ import annotations
-
 import ssl
 import subprocess
 from pathlib import Path

@@ -7,8 +7,6 @@ Requests are decoded from Raft log entries, as in a node, but only `apply` is ti
 process, so other processes on the machine don't affect them.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import math

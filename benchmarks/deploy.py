@@ -11,8 +11,6 @@ nothing.
 The exit code is 0 if the count is within 1% of the minimum, else 1.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

@@ -6,8 +6,6 @@ together. Each round is a new process, which starts from the same directory and 
 later rounds start with a full store, and with different amounts of the Raft log to replay.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

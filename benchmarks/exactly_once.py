@@ -14,8 +14,6 @@ Commits don't wait for the disk, because that would add the same time to each ca
 The exit code is 1 if the median of `Streams` for a batch is more than twice that of the recipe.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import math

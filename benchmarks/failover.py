@@ -7,8 +7,6 @@ Three nodes, a third party and this script share one machine, so the results onl
 tests/scenarios/acceptance checks that no resource is held twice or lost, without asserting timings.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import math

@@ -11,8 +11,6 @@ Measures the CPU time of ordinary, light workloads on three nodes with their Raf
 The sides of a comparison take turns. CPU time is summed over their processes, and includes that of being idle.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import base64

@@ -13,8 +13,6 @@ The last rows repeat the app alone and the most resources with `gc.set_threshold
 so a run with only a few of them says little.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import gc

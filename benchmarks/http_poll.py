@@ -14,8 +14,6 @@ The nodes' CPU time is split into the app's thread, which polls, and the other t
 time is shown too. The server is a separate process with a fixed response. The measurement starts once all pollers run.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

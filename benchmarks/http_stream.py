@@ -13,8 +13,6 @@ clients take turns in short rounds, and a ratio is the median of the rounds' rat
 its target.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

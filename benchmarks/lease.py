@@ -8,8 +8,6 @@ run concurrently, so they share the cores and any background noise. The third pa
 node lost all its connections, which here only happens at lease expiry.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import math

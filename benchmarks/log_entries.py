@@ -7,8 +7,6 @@ of a clone:
     python -m benchmarks.log_entries --nodes 3 15 50
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import tempfile

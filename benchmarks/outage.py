@@ -11,8 +11,6 @@ counts, and hardly depend on the machine. Run it from the root of a clone:
     python -m benchmarks.outage limit --seconds 180         a receiver allows ten requests per second, then sends 429
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

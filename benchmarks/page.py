@@ -8,8 +8,6 @@ change as well, and while the list is sorted by a live figure. A task above 50 m
 The node is a real one, alone and in memory. Its resources receive a few messages and then idle.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -5,8 +5,6 @@ An import at the top of a script fails at once by itself. But a child process th
 parent waiting, so a benchmark's `main` names what its children need before it starts them.
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 from collections.abc import Iterable

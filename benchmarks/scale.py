@@ -7,8 +7,6 @@ The node is a real one, alone and in memory. Its resources are of a custom kind 
 none is opened. The figures are CPU times of the whole process. The new list is measured once, and includes storing it.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

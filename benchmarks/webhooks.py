@@ -10,8 +10,6 @@ of bare aiohttp POSTs from one process. All processes share this machine's cores
     steps        the time to apply the largest commands of the event store
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

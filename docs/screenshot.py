@@ -6,8 +6,6 @@ Takes the screenshot of the admin page for the README and the manual:
 Three real nodes hold websockets to a local server. They run for five minutes first, to fill the chart.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

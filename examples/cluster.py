@@ -6,8 +6,6 @@ Runs a local cluster until Ctrl-C: replicas of cluster_app.py, and a fake third 
 It prints commands to try, reports each move, and restarts replicas that exit.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

@@ -5,8 +5,6 @@ Reads server-sent events on one node of the cluster, and resumes where the previ
     python examples/events.py --url https://... --events 0    any event stream, until Ctrl-C
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -8,8 +8,6 @@ It sends a snapshot of thousands of messages, responds with 429, and expires lis
 is killed. `set_up` has all the code that an app needs to handle this. The nodes log warnings about these faults.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

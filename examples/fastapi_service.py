@@ -14,8 +14,6 @@ replica is a node of one cluster, and takes over the connections of a replica th
 database, so on several machines, replace the SQLite file with a database server.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

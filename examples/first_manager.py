@@ -8,8 +8,6 @@ Both print their resources after each change. If you stop or kill the second nod
 first node is the only voter, so this cluster cannot survive its failure; cluster.py starts one that can.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

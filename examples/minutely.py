@@ -8,8 +8,6 @@ cheaper for many frequent jobs. No run is repeated after a crash, but one that w
 that fails. If every run matters, see nightly.py.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -7,8 +7,6 @@ The checkpoint records the last night that finished and the last that started. A
 knows that the job may be partly done. A job that fails or hangs is retried with exponential backoff.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -7,8 +7,6 @@ A node that joins the one in first_manager.py, and takes over three of its six w
 It is a non-voting node (`role="worker"`), so it needs no address or data directory.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -1,7 +1,5 @@
 """`pydrm` exports every type that a public call returns, so that apps can use it in annotations."""
 
-from __future__ import annotations
-
 import inspect
 import re
 import typing

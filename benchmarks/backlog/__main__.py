@@ -13,8 +13,6 @@ and counts as "during a fault" if that time overlaps one. Progress goes to stder
 lost.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import statistics

@@ -1,7 +1,5 @@
 """A node of the benchmark: `python -m benchmarks.backlog.app DSN STORE run CONFIG`."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

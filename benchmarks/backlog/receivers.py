@@ -1,7 +1,5 @@
 """The customers' servers, and their records. They run in a thread of the benchmark's process."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import threading

@@ -1,7 +1,5 @@
 """`Trial`: one outage and its catch-up on three nodes, with the faults and the measurements."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import random

@@ -9,8 +9,6 @@ count. The exit status is 1 if the checkout serves under 95% of the demand, or 9
 3% of its requests are rejected without one. Use a quiet machine; docs/development/benchmarks.md has the details.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import shutil

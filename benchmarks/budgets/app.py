@@ -1,7 +1,5 @@
 """One node, with the settings in its argument. It reads a JSON command from each line of its input, until that ends."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

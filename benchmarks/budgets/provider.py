@@ -1,7 +1,5 @@
 """nginx with `limit_req`, in front of a server that accepts everything. Its access log is the record of a run."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

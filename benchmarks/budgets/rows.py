@@ -1,7 +1,5 @@
 """The workloads. Each has a budget at 80% of a limit without bursts."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """Runs one row on one version, and computes its figures from nginx's record."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

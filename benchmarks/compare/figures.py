@@ -5,8 +5,6 @@ A figure is *suspect* if its median is worse by more than its metric's tolerance
 runs more rounds. The figure is *worse* if it stays suspect, and the two versions' trials hardly overlap.
 """
 
-from __future__ import annotations
-
 from statistics import median
 
 import attrs

@@ -1,7 +1,5 @@
 """The results against one baseline, as a Markdown table that is also readable in a terminal."""
 
-from __future__ import annotations
-
 from statistics import median
 
 from benchmarks.compare.figures import APP_METRICS, FEED_METRICS, WHOLE_APP, Comparison, Figures, Key, values_of

@@ -1,7 +1,5 @@
 """The servers that a row's app talks to, and their record of each resource. Messages are numbered from 0."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

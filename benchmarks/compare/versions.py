@@ -1,7 +1,5 @@
 """Puts a version of pydrm into a directory from which an app can import it."""
 
-from __future__ import annotations
-
 import compileall
 import re
 import shutil

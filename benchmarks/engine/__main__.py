@@ -17,8 +17,6 @@ magnitude. They measure Raft: except in `idle`, `add` and one row of `resources`
 no agent, so no resource is opened.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import platform

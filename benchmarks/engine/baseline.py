@@ -1,7 +1,5 @@
 """The baseline: stock PySyncObj with its own transport, unsynced journal and tick thread."""
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

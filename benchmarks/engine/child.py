@@ -6,8 +6,6 @@ A node in its own process that executes commands, times them and replies.
     workers  many engines in one process, as non-voting nodes
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

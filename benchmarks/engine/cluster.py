@@ -4,8 +4,6 @@ Three processes on loopback, which exchange commands and replies with this one a
 The children exit with this process: in `close`, or when their standard input closes.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import queue

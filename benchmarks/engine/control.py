@@ -1,7 +1,5 @@
 """The child's side of the control pipes, which carry JSON lines."""
 
-from __future__ import annotations
-
 import json
 import os
 import queue

@@ -1,7 +1,5 @@
 """The measurements: each runs an operation on the cluster and prints the result beside its target."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Mapping, Sequence

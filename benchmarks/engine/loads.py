@@ -1,7 +1,5 @@
 """Load generators for sequential and concurrent requests."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """`Probe`: measures how long the engine's loop was blocked, and how long the garbage collector ran."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import time

@@ -1,7 +1,5 @@
 """`Testbed`: the clusters on which figures are measured, and the table in which they are printed."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import statistics

@@ -4,8 +4,6 @@
 When a node dies, its lease expires and etcd deletes its keys. All others watch the keys.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -5,8 +5,6 @@ Resources are assigned to live nodes by rendezvous hashing: the node with the hi
 All nodes agree without communicating, shares are about equal, and only the resources of a joining or leaving node move.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

@@ -4,8 +4,6 @@ Partitions, in a network namespace that belongs to the benchmark. They need root
 Each holder runs under a group id of its own, by which the firewall recognises its connections.
 """
 
-from __future__ import annotations
-
 import ctypes
 import shutil
 import subprocess

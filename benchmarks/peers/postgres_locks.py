@@ -8,8 +8,6 @@ The server gives up on a silent client after the lease, by TCP keepalives. The c
 resources earlier than that, or as soon as a connection fails. It then joins again with a new session.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Collection, Coroutine, Iterator

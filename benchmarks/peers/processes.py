@@ -1,7 +1,5 @@
 """`Process`: a child whose CPU time is known, even after it has exited."""
 
-from __future__ import annotations
-
 import compileall
 import os
 import signal

@@ -4,8 +4,6 @@
 Scripts change hundreds of locks per request. A node publishes its releases, and a dead node's locks expire.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -1,7 +1,5 @@
 """`Registry`: the holders' shared view of live nodes and claimed resources."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import traceback

@@ -1,7 +1,5 @@
 """One holder: `python -m benchmarks.peers.replica KIND FILE`. It imports only the packages of its kind."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

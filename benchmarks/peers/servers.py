@@ -1,7 +1,5 @@
 """The command lines of the servers that the peers need."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

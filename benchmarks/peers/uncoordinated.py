@@ -1,7 +1,5 @@
 """The no-coordination baseline, which measures the cost of the connections alone."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Collection

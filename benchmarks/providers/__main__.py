@@ -13,8 +13,6 @@ The exit status is 1 after a regression, a double hold or a failure of the subje
 docs/development/benchmarks.md has the details.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import re

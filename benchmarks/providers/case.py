@@ -4,8 +4,6 @@ A workload, and how its provider behaves.
 Each resource is one customer, and all use one host. Times count from the end of the warm-up.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, fields
 from typing import Literal
 

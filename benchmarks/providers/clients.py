@@ -1,7 +1,5 @@
 """The two clients of a `Provider`, with the same methods: a cluster, and a client without pydrm."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Iterator, Mapping

@@ -4,8 +4,6 @@ Generates a plausible case from a seed.
 The weights are a judgement, not a survey of providers. Any change here changes what each seed means.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 from random import Random

@@ -5,8 +5,6 @@ Its limits and bans are those of `tests.scenarios.rate_limits`, with one meter f
 sockets.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -1,7 +1,5 @@
 """The text of a finding, of a trace, and of the comparison with the naive client."""
 
-from __future__ import annotations
-
 import math
 from statistics import fmean, median
 from typing import get_args

@@ -5,8 +5,6 @@ The manager, leases, leader's duties, state machine, agents and built-in kinds r
 so use this in a child process. It depends on pydrm's internals, and fails on a version that lacks a name it replaces.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

@@ -4,8 +4,6 @@ Runs cases in virtual time. This is the program of a `Worker`'s process.
 Each case gets a forked child, so that it starts from the same state without importing anything, and needs no clean-up.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import itertools

@@ -4,8 +4,6 @@ Decides whether a version does worse than a baseline in one case, with as few ru
 One run proves little: jitter alone sometimes makes the difference between a short wait and a cliff or a ban.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """A process that runs cases on one version of pydrm, or on the naive client. `trial` is its program."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pickle

@@ -8,8 +8,6 @@ each line on its standard input is a command, and gets `time.monotonic()` in rep
     burst     send one burst over each connection
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

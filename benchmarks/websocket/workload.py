@@ -1,7 +1,5 @@
 """`Workload`: the connections and messages of one figure, which the server and both clients get as an argument."""
 
-from __future__ import annotations
-
 import attrs
 
 

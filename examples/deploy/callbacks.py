@@ -1,7 +1,5 @@
 """The callbacks of the service that is deployed here. Every node registers them, because each may get any resource."""
 
-from __future__ import annotations
-
 from pydrm import Message, ResourceManager
 
 

@@ -4,8 +4,6 @@ Builds and serves the aiohttp application of the admin API. docs/admin-api.md li
 To add a route, register a handler in the `ROUTES` of the module for its topic. List a new module in `application`.
 """
 
-from __future__ import annotations
-
 import logging
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Serves a node's admin API on a Unix socket, for other processes of the same user."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import importlib

@@ -1,7 +1,5 @@
 """The agent's interface to the engine (the local state and command proposals), and retries for proposals."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

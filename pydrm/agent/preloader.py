@@ -4,8 +4,6 @@ Imports the kinds of the cluster's resources before this node joins.
 Otherwise the first resources assigned to the node would have to wait for the imports.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from itertools import islice
 

@@ -23,8 +23,6 @@ or late events are therefore harmless, and it is always safe to reconcile again.
     no claim     -            force    force      forget
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterator, Mapping
 

@@ -13,8 +13,6 @@ The state machine does that by itself if it knows of a budget or a cooldown when
 A group with a budget for connects or sessions is exempt from rules 2 and 3, because that budget paces its moves.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Iterable, Sequence
 

@@ -5,8 +5,6 @@ Only `pydrm certs` uses this module; nodes load their certificates with the stan
 `pydrm.system.tls_context` for the certificate format.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Exit codes, and the exception that aborts a command with one."""
 
-from __future__ import annotations
-
 import enum
 
 from pydrm.errors import ClusterRefused, ConfigurationError, DrmError, Unavailable

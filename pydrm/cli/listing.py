@@ -1,7 +1,5 @@
 """Prints a listing once, or repeatedly with --watch."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import io

@@ -1,7 +1,5 @@
 """`pydrm`: parses the arguments, runs the command, and turns its errors into an exit code."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import io

@@ -1,7 +1,5 @@
 """Shared command-line options and argument types."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 from collections.abc import Callable

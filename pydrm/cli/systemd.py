@@ -4,8 +4,6 @@ Reports the node's state to systemd, for units with `Type=notify` and `WatchdogS
 Does nothing when not running under systemd.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

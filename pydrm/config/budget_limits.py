@@ -2,8 +2,6 @@
 Validation of the budget limits given by an application or a configuration file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from sys import float_info
 from urllib.parse import urlsplit

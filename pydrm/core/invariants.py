@@ -4,8 +4,6 @@
 Intended for tests and the simulator. It scans every record, so it is slow.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from typing import Any

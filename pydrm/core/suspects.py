@@ -4,8 +4,6 @@
 `decide.placement.isolation` detects them and limits the damage. Pausing them is left to an operator.
 """
 
-from __future__ import annotations
-
 from shlex import quote
 
 import msgspec

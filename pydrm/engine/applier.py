@@ -5,8 +5,6 @@ Applies committed entries to the state and reports the outcomes to the participa
     Rule 2.  If this version cannot apply an entry, the node stops instead of skipping it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from pydrm.core.codec import UnknownCommand, decode_entry

@@ -14,8 +14,6 @@ Messages that do not depend on unsynced data are sent immediately:
 During a long sync, a follower acknowledges the entries that are already on disk, so that the leader knows it is alive.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import Executor

@@ -5,8 +5,6 @@ A lease must be renewed and monitored even while the app's loop is busy, so the 
 `Participant`.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 import msgspec

@@ -4,8 +4,6 @@ Opens a node's data directory and writes its log, snapshots and identity.
 Log I/O runs on one thread and snapshot I/O on another. Everything else runs on the engine's loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

@@ -9,8 +9,6 @@ first resource of that kind appears, so a package that is installed but not used
 specification of packaging.python.org.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from importlib.metadata import entry_points
 

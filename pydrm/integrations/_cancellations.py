@@ -1,7 +1,5 @@
 """Tells whether a task has been cancelled since some point, and whether a handler's time to close is over."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -5,8 +5,6 @@ All names here are undocumented. If discord.py renames a module of `LISTENER_MOD
 without a wait or a count. If it renames another name, a move waits for too many tasks, and counts them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from types import FrameType
 from typing import Any

@@ -4,8 +4,6 @@ What a bot does when its vendor fails.
 A handler that raises loses its client, with the listeners, dialogs and timers in it. So a bot retries in place.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

@@ -1,7 +1,5 @@
 """The SDKs aren't dependencies of pydrm, so no installer checks their versions."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

@@ -5,8 +5,6 @@ Bolt runs a listener in a task or a thread of its own, which usually outlasts th
 tells which request it belongs to, so several bots can share an app or an executor.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 from collections.abc import Callable, Coroutine

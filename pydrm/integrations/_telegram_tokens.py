@@ -4,8 +4,6 @@ Removes Telegram's tokens from the logs of the SDKs.
 The token is part of each URL. httpx logs those at INFO, and some of aiohttp's errors quote them.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from contextlib import suppress

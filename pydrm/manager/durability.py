@@ -6,8 +6,6 @@ whose definitions ask for a position or events to be kept. Other resources may s
 server sends event ids does. That only shows while they run, so the node reports those positions when it stops.
 """
 
-from __future__ import annotations
-
 from pydrm.config.config import Config
 from pydrm.core.state.records.definitions import SOURCE_PREFIX
 from pydrm.core.state.records.resource import Resource

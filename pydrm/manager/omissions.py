@@ -5,8 +5,6 @@ Both can be deliberate, as in a websocket that only sends, or a script that only
 only if the app has registered a callback that the omission keeps from ever being called.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """Histograms and labelled counters. Each has a single writer thread and may be read from any thread."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Container

@@ -6,8 +6,6 @@ average over the current and the previous interval. Use both classes only on the
 except to read `Meter.backlog`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 import attrs

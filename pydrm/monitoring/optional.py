@@ -1,7 +1,5 @@
 """Entry points for metrics, which import the optional `metrics` extra on demand."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

@@ -9,8 +9,6 @@ A later loss of quorum fails neither probe. Otherwise all replicas would leave t
 Kubernetes they would lose the DNS names that they need to find each other again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, MutableMapping
 from http import HTTPStatus
 from typing import Any

@@ -1,7 +1,5 @@
 """Converts a `Reading` to Prometheus metrics. Only this module needs prometheus-client."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from itertools import accumulate
 

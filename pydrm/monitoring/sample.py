@@ -1,7 +1,5 @@
 """A point-in-time sample of node and cluster metrics."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import attrs

@@ -5,8 +5,6 @@ Using a source lets the command find its own resources again: the cluster record
 ownership changes when the application adds the same resource.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 

@@ -5,8 +5,6 @@ The file's modification time and size are checked every `poll` seconds. After a 
 stable for two consecutive checks, so that an in-place write can finish. An unreadable file changes nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from pathlib import Path
 

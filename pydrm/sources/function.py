@@ -5,8 +5,6 @@ The function may be sync or async. A sync one always runs in the same thread, so
 such as sqlite3's. If the hold ends while it is running, its result is ignored.
 """
 
-from __future__ import annotations
-
 import annotationlib
 import asyncio
 import inspect

@@ -5,8 +5,6 @@ The holder saves the reasons in the source's checkpoint, so that every node can 
 newest come first, because whoever has just edited an entry is about to look for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import lru_cache
 from itertools import islice

@@ -4,8 +4,6 @@ Parsing of host:port addresses, with IPv6 hosts in brackets (RFC 3986, section 3
 These functions don't resolve names or open connections.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 

@@ -1,7 +1,5 @@
 """What the admin API tells the manager about the request that it is handling. Threads inherit both variables."""
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 
 # The client can try another node, so the manager neither waits for its own nor forwards the call to a successor.

@@ -5,8 +5,6 @@ The delay is uniform between zero and an exponentially growing ceiling, so that 
 instant don't retry at the same instant (Brooker, "Exponential Backoff And Jitter", AWS Architecture Blog, 2015).
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from pydrm.system.clock import Random

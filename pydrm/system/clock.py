@@ -5,8 +5,6 @@ Only the outermost code reads the system clock or draws random numbers. All othe
 arguments, so that a simulation run is reproducible from its seed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -5,8 +5,6 @@ By default, a breakpoint suspends all threads. The node could then neither renew
 its resources would be held twice until execution resumes.
 """
 
-from __future__ import annotations
-
 import threading
 
 

@@ -10,8 +10,6 @@ caller has given up, which blocks other lookups and the shutdown of the loop and
     Rule 3.  Cancelled callers, event loops and the interpreter never wait for a thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -9,8 +9,6 @@ Keeps the resources from using up the file descriptors that the app and the clus
 The limit belongs to the process, so all its nodes share `file_limit`.
 """
 
-from __future__ import annotations
-
 import errno
 import math
 import resource

@@ -5,8 +5,6 @@ A connection, port or lock stays open until every process has closed its descrip
 outlives a killed node would keep them all open.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 

@@ -2,8 +2,6 @@
 `free_in_parts`: frees a large list or dict without blocking the event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import MutableSequence
 from typing import Any

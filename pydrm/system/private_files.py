@@ -5,8 +5,6 @@ Definitions name both a file and the host that it is sent to, so these files wou
 become a node or an administrator. The list is shared by all nodes of the process, because any of them could read them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

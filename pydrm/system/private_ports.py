@@ -5,8 +5,6 @@ Such an API trusts every local client. A definition can send any request, so who
 of a list, could otherwise read and change the cluster.
 """
 
-from __future__ import annotations
-
 import socket
 from ipaddress import IPv6Address, ip_address
 from weakref import WeakKeyDictionary

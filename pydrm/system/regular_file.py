@@ -5,8 +5,6 @@ Opening a pipe blocks until another process writes to it, and a device may never
 network mount, so call these functions in a thread.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

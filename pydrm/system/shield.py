@@ -1,7 +1,5 @@
 """`shielded`: waits for a shared future, which continues if the caller is cancelled."""
 
-from __future__ import annotations
-
 import asyncio
 
 

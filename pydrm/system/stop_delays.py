@@ -5,8 +5,6 @@ A process usually exits right after its node has stopped, which cancels all task
 resource, but that holds up the handover, and ends with the hook's timeout.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@ With `asyncio.eager_task_factory`, a task runs until its first suspension before
 find its creator's work half done, such as the attribute that stores the task still unset.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from contextvars import Context

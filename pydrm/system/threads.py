@@ -5,8 +5,6 @@ The event loop's default executor belongs to the application, whose blocking cal
 `ThreadPoolExecutor` is joined at exit, so one call that hangs would keep the process alive.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import os

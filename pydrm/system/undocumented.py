@@ -13,8 +13,6 @@ Both happen at the first use, so the node may start, and only the resources that
 `tests/handlers/net/test_undocumented.py` lists the names, including those that need no check.
 """
 
-from __future__ import annotations
-
 import sys
 from types import ModuleType
 

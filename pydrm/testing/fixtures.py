@@ -4,8 +4,6 @@ pytest fixtures, available wherever pydrm is installed.
 They are synchronous because the async fixtures of pytest-asyncio and anyio cannot be used together.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 

@@ -8,8 +8,6 @@ other platforms the port is only probed.
 All ports are below the ephemeral ranges of Linux (32768) and macOS (49152), which outgoing connections use.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import socket

@@ -4,8 +4,6 @@ Run the third-party server in a subprocess and read its connection log.
 In a separate process, the server is not delayed by the tests or the nodes, so its timestamps are accurate.
 """
 
-from __future__ import annotations
-
 import math
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Detection of distinct ids that look identical."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from unicodedata import normalize
 

@@ -5,8 +5,6 @@ The character list is fixed, so results are the same on every Python version. `s
 version, and also rejects joiners (as used in Persian), wide spaces and emoji sequences.
 """
 
-from __future__ import annotations
-
 import re
 
 # Control characters such as ESC, line separators, surrogates, and the format characters (category Cf of Unicode 16)

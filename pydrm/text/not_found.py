@@ -1,7 +1,5 @@
 """Says why the cluster didn't find a resource, in the same words for the API, its HTTP routes and the command line."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 

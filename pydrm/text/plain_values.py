@@ -5,8 +5,6 @@ Serialization does that too, so an app's values must be converted wherever they 
 `(str, Enum)` passes for a string, but `str` and f-strings turn it into its name, such as "Region.EU".
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import Enum
 from typing import Any

@@ -1,7 +1,5 @@
 """Counts with their nouns, for messages."""
 
-from __future__ import annotations
-
 
 def counted(number: int, one: str, many: str = "") -> str:
     """Return "1 file" or "2 files". Pass *many* if the plural isn't *one* with an "s"."""

@@ -5,8 +5,6 @@ Error trackers don't use a record's formatted text. They read the exception itse
 and the local variables of its frames. So the copy only has redacted texts, and its frames only have their locations.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import lru_cache
 from traceback import walk_tb

@@ -5,8 +5,6 @@ Rejections and the reasons of deliveries are part of the state's digest, so `cor
 stored data contains them. They are reworded on their way to the user instead.
 """
 
-from __future__ import annotations
-
 import re
 
 # The command line and the admin page recognize these two, also from nodes of other releases, so don't reword them.

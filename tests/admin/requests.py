@@ -1,7 +1,5 @@
 """Requests to an admin server on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import http.client

@@ -1,7 +1,5 @@
 """Who may use the admin API: clients with a token, or with a certificate of the cluster's CA."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Properties of the parsers of request bodies: valid ones survive a round trip, and others raise documented errors."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator

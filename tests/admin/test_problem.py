@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from pydrm.admin.requests.problem import Problem, problem_of

@@ -1,7 +1,5 @@
 """The admin API docs list every route."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

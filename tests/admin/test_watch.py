@@ -1,7 +1,5 @@
 """`GET /v1/watch`, which the admin page reads."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

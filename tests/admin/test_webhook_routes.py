@@ -1,7 +1,5 @@
 """The routes of the admin API for webhooks and events."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.admin.fake_manager import FakeManager

@@ -1,7 +1,5 @@
 """The agent reconciles a node's handles with the state. Tests run in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -1,7 +1,5 @@
 """The agent keeps to the limits of `pacing`, and nothing waits for them forever. Virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from unittest.mock import Mock

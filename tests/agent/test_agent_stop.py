@@ -1,7 +1,5 @@
 """How long the agent waits for handlers that close, and what a stopping node releases and reports. Virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from functools import partial

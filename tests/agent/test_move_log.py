@@ -1,7 +1,5 @@
 """How long resources have been unheld, and which moves were aborted."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from pydrm import Resource

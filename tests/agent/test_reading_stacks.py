@@ -1,7 +1,5 @@
 """Reading the stacks of other threads must not crash the interpreter."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

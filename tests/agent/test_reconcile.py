@@ -1,7 +1,5 @@
 """The agent's action for each combination of desired state and handle stage."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.agent.reconcile import Action, ActionType, Desired, HandleStage, desired, reconcile

@@ -1,7 +1,5 @@
 """`RunningTask`: which resource is named for a block. `test_supervisor.py` tests when it is blamed."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Commands default to the node in PYDRM_ADMIN, which tests point at an unused port."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 

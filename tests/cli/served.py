@@ -1,7 +1,5 @@
 """`served`: runs the admin API of a fake manager in a thread, so that a command in the test's thread can ask it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

@@ -1,7 +1,5 @@
 """The parser of `pydrm`, with all its commands."""
 
-from __future__ import annotations
-
 import argparse
 import re
 import subprocess

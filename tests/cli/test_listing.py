@@ -1,7 +1,5 @@
 """Features of all listings: filters, repetition and the no-quorum warning."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

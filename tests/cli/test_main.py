@@ -1,7 +1,5 @@
 """`pydrm` never ends in a traceback, however its standard streams are set up."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Mistyped commands: each error names the cause and the remedy."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 import sys

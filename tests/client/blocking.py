@@ -1,7 +1,5 @@
 """Lets a test call a manager and a `Client` in the same way."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import AsyncIterator, Iterator

@@ -1,7 +1,5 @@
 """Results that are combined from several addresses, nodes, batches or retries, in each order."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import itertools

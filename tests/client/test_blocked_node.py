@@ -1,7 +1,5 @@
 """A call that fails over from a blocked node must not take effect there later."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

@@ -1,7 +1,5 @@
 """Maintenance calls through `Client`."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Clients skip a node that is starting or cut off. The command line returns to it if no other node answers."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm import Client, Resource, Unavailable

@@ -1,7 +1,5 @@
 """A stopping or starting node tells clients that it has not carried out their calls, so they may try another one."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Validation of budget limits."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.config.budget_limits import budget_of, checked_group, host_in

@@ -1,7 +1,5 @@
 """Properties of `Config.load`: its three inputs agree, and a bad value raises an error that names a setting."""
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 from typing import Any

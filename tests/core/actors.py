@@ -6,8 +6,6 @@ ever received, and closes late. Its proposals are delivered late, out of order, 
 finds resources that two processes have open at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import attrs

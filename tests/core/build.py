@@ -5,8 +5,6 @@ State builders for the tests of `core`.
 the invariants after each one. Functions such as `renew` build single commands with arbitrary values.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import defaultdict
 from collections.abc import Iterable

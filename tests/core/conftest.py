@@ -4,8 +4,6 @@ Hypothesis profiles: fixed cases by default, many more with PYDRM_HYPOTHESIS=lon
 The long profile is random and prints how to reproduce a failure. It takes minutes, so run it with `--timeout 0`.
 """
 
-from __future__ import annotations
-
 import os
 
 from hypothesis import settings

@@ -5,8 +5,6 @@ Run as a program, this module acts as a replica: it reads a pickled log, prints 
 and finally prints the resource ids in table order.
 """
 
-from __future__ import annotations
-
 import pickle
 import sys
 from collections.abc import Callable, Iterator

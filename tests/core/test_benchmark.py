@@ -1,7 +1,5 @@
 """Smoke test of the core benchmark. Its figures are only meaningful on an idle machine."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

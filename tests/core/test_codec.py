@@ -1,7 +1,5 @@
 """The codec: valid values round-trip, and invalid input raises only `CodecError`."""
 
-from __future__ import annotations
-
 from typing import get_args
 
 import msgspec

@@ -1,7 +1,5 @@
 """The command table is complete, and its released rows do not change."""
 
-from __future__ import annotations
-
 import importlib
 import pkgutil
 
@@ -80,7 +78,7 @@ def test_every_command_has_a_row():
 
 def test_every_row_names_the_decider_of_its_command():
     for command, row in COMMANDS.items():
-        assert row.decider.__annotations__["command"] == command.__name__
+        assert row.decider.__annotations__["command"] is command
 
 
 def test_numbers_are_unique_and_fit_in_one_byte_of_msgpack():

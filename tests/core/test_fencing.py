@@ -1,7 +1,5 @@
 """No command has an effect under a stale fencing token or incarnation. The command table says which to test."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

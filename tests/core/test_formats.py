@@ -5,8 +5,6 @@ During an upgrade, nodes of two versions compare digests and exchange snapshots.
 majority's stops. Cached results are part of the state, so the text of a rejection matters.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 
 import msgspec

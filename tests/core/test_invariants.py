@@ -1,7 +1,5 @@
 """`check` detects and describes each kind of injected corruption."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -5,8 +5,6 @@ Unicode properties change with each version, and `repr` escapes text by them. 3.
 This check knows no types, so it lists every `sum`, and misses the implicit `repr` of a formatted container.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from collections import Counter

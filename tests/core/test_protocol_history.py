@@ -1,7 +1,5 @@
 """The source refers to protocols by the names in `Since`, never by number."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A snapshot is a point-in-time copy that can be serialized and restored to an equal state."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

@@ -1,7 +1,5 @@
 """`TimedCluster`: a cluster of current-version nodes whose clocks are controlled by the test."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from pydrm.core.commands.nodes import Even, Renew

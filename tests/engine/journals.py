@@ -1,7 +1,5 @@
 """Helpers for journal tests: an in-memory directory in which each batch can be its own segment."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from pydrm.engine.disk.journal import Entry, Journal, open_journal

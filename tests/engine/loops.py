@@ -2,8 +2,6 @@
 Tests on a real event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """A participant that runs on a real engine, without an agent."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from itertools import count

@@ -1,7 +1,5 @@
 """Transport-only nodes on real sockets."""
 
-from __future__ import annotations
-
 import logging
 import random
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """Raw loopback connections to a node, for sending arbitrary frames."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

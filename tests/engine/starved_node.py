@@ -7,8 +7,6 @@ It prints "starved", then the number of frames received and of asyncio errors me
 standard input closes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

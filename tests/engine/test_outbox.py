@@ -1,7 +1,5 @@
 """`Outbox`: no message is sent before the data it depends on is synced."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import Executor, Future

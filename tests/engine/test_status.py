@@ -1,7 +1,5 @@
 """The digest in `EngineStatus`, which is only computed when it is read."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 import pytest

@@ -1,7 +1,5 @@
 """Fixture for recovery tests: the data directory of node a, the only survivor of three voters."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import count
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A stand-in for a hold, for tests of the code that connects."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from pydrm.agent.handles.attempts import Attempts

@@ -1,7 +1,5 @@
 """`Site`: a small HTTP server that answers as a test sets it, and records the requests."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

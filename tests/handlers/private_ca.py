@@ -1,7 +1,5 @@
 """A private CA, complete or without the extensions that Python's strict checks require."""
 
-from __future__ import annotations
-
 import ssl
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address

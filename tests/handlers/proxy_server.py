@@ -1,7 +1,5 @@
 """`Proxy`: a proxy on loopback that speaks HTTP, SOCKS 4, 4A and 5 on one port, and notes what it is asked for."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ipaddress

@@ -1,7 +1,5 @@
 """A self-signed third-party certificate for 127.0.0.1 and ::1."""
 
-from __future__ import annotations
-
 import ipaddress
 import ssl
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """`silence`: an address that never responds, like a broken IPv6 route."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import time

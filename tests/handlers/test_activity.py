@@ -1,7 +1,5 @@
 """What the built-in kinds count as a message, as reported through the admin API."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Kinds of an app's own: functions, and the four hooks of the Node original."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable

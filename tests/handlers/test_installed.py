@@ -1,7 +1,5 @@
 """Kinds provided by installed packages."""
 
-from __future__ import annotations
-
 import random
 from importlib.metadata import EntryPoint
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A poll or a Redis stream saves its own position. The application's checkpoints must not erase it."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

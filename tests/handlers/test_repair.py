@@ -4,8 +4,6 @@ Every kind fails, shows why and when it will retry, is repaired, and works again
 See also tests/scenarios/failure_rules.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -1,7 +1,5 @@
 """Runs a scenario with a whole node in virtual time."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from pydrm import ResourceManager

@@ -6,8 +6,6 @@
 regenerates each table between `<!-- fields of CLASS -->` and `<!-- end -->`.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 import sys

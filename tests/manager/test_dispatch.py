@@ -1,7 +1,5 @@
 """Calling `ResourceManager` methods from other threads and with flexible argument types."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Iterator

@@ -1,7 +1,5 @@
 """Only custom kinds can make the process exit at lease expiry, as docs/limits.md says."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -2,8 +2,6 @@
 `ResourceManager.load`: an embedded node with the settings of `pydrm run`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import urllib.error
 import urllib.request

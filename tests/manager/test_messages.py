@@ -1,7 +1,5 @@
 """What the app can do with a message, as a cluster of one in memory."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

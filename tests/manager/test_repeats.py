@@ -1,7 +1,5 @@
 """Calls that take several commits can be interrupted after any of them, and repeated."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable

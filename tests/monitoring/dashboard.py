@@ -1,7 +1,5 @@
 """The example dashboard, and the queries that Grafana makes of it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Reads metrics as Prometheus does."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The bound on the labels of a counter."""
 
-from __future__ import annotations
-
 from pydrm.monitoring.instruments import OTHERS, Tally
 
 

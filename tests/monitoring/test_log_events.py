@@ -1,7 +1,5 @@
 """Operators alert on `event_name`, so docs/reference/monitoring.md lists every warning and error."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

@@ -2,8 +2,6 @@
 The metrics of a node, as Prometheus gets them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 from itertools import cycle

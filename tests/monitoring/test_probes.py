@@ -2,8 +2,6 @@
 `/livez` and `/readyz`: on the admin port, and inside a web app.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """A node runs without the parts that its settings and resources don't use, so a reader can skip them too."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

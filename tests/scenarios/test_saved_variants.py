@@ -4,8 +4,6 @@ Files as editors, spreadsheets, shells and word processors save them again.
 Each gives the result of the clean file, or a message that names the cause.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

@@ -2,8 +2,6 @@
 A cluster of one in memory with a source in it, and what its tests wait for.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Reads a source's options and entries."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from pydrm import InvalidResource, Resource

@@ -1,7 +1,5 @@
 """`Nginx`: Debian's nginx on its own port. It serves files, and its access log has the requests."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """A source with scripted results, in a cluster of agents."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Every built-in source passes the conformance suite, and the suite detects nonconforming sources."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Collection, Mapping

@@ -1,7 +1,5 @@
 """Converting a fetched list to definitions, and comparing them with the cluster. Pure."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 from uuid import UUID

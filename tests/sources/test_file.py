@@ -1,7 +1,5 @@
 """The file source: the cluster has the resources in the file, and a file that cannot be read changes nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

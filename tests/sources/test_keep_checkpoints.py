@@ -1,7 +1,5 @@
 """Which removals of a source keep the checkpoint, in a simulated cluster of one node."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

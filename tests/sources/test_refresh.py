@@ -1,7 +1,5 @@
 """`refresh` and the mass-deletion guard on one node. tests/scenarios/simulation/test_refresh.py has failovers."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """One hold of a source, against the real state machine without a cluster around it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Valid certificates as `pydrm certs` makes them, and invalid ones."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 

@@ -5,8 +5,6 @@ It compares the CPU time of this thread at two sizes, which other processes hard
 linear measurement proves the function linear, and it fails only if every attempt does.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import signal

@@ -1,7 +1,5 @@
 """Optional client libraries, which CI must have."""
 
-from __future__ import annotations
-
 import importlib
 import os
 from typing import Any

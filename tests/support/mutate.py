@@ -16,8 +16,6 @@ into a network namespace that has nothing but loopback, and exits if it cannot.
 
 # ruff: noqa: T201 (a command-line program)
 
-from __future__ import annotations
-
 import argparse
 import ast
 import ctypes
@@ -169,8 +167,7 @@ def with_switches(path: str, source: str, lines: Collection[int], mutants: list[
             return wrapped
 
     body = Wrap().visit(tree).body
-    # After the docstring and the import from __future__.
-    start = sum(isinstance(one, ast.Expr) or getattr(one, "module", "") == "__future__" for one in body[:2])
+    start = 0 if ast.get_docstring(tree) is None else 1
     body[start:start] = ast.parse("from mutation_switch import switch as _switch").body
     return ast.unparse(tree)
 

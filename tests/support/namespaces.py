@@ -1,7 +1,5 @@
 """Anonymous network namespaces, which disappear with the test. Without root, the test is skipped."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

@@ -17,8 +17,6 @@ The exit status is 1 if a run differs or fails.
 
 # ruff: noqa: T201 (a command-line program)
 
-from __future__ import annotations
-
 import argparse
 import gc
 import json

@@ -1,7 +1,5 @@
 """The seeds of randomized tests, and the size of those that have a long form."""
 
-from __future__ import annotations
-
 import os
 
 

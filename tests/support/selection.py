@@ -5,8 +5,6 @@ Plain `tox` leaves out the tests that are `slow` or `costly`, and `tox -e slow,p
 leaves out the `slow` ones. So mark an expensive test as `costly` if it depends on threads, cancellation or real time.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import gc

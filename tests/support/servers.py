@@ -4,8 +4,6 @@ Real servers of Debian's packages, as subprocesses on free ports of loopback wit
 A test that needs one is skipped where it is not installed, unless PYDRM_SERVERS is "required", as CI sets it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

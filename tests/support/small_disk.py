@@ -2,8 +2,6 @@
 Programs that see a small file system of their own, in a mount namespace of their own. Needs no root on most machines.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

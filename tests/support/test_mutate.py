@@ -11,8 +11,6 @@ from tests.support import mutate
 from tests.support.mutate import ROOT, SWITCH, with_switches
 
 SOURCE = '''"""A module."""
-from __future__ import annotations
-
 def may_write(token, is_paused):
     assert token > 0
     if token == 7 and not is_paused:
@@ -25,7 +23,7 @@ def test_each_mutant_changes_one_condition_in_the_changed_lines(monkeypatch):
     switch, module, mutants = ModuleType("mutation_switch"), {}, []
     exec(SWITCH, vars(switch))
     monkeypatch.setitem(sys.modules, "mutation_switch", switch)
-    exec(with_switches("m.py", SOURCE, {5, 6}, mutants), module)
+    exec(with_switches("m.py", SOURCE, {4, 5}, mutants), module)
 
     results = {}
     for switch.active, name in [(None, "original"), *enumerate(f"{one.condition}: {one.forced}" for one in mutants)]:

@@ -1,7 +1,5 @@
 """The shortcuts of tests/support/selection.py lose no test."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """Shared helpers are in modules named after their subject. An imported test file would be loaded twice."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The wait helpers. If they ignored `PYDRM_LATE`, `tox -e late` would pass without checking anything."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from types import SimpleNamespace

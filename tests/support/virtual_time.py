@@ -7,8 +7,6 @@ loop: each runs alone until it blocks on a `threading.Condition`, as events and 
 depend on the machine's load. All servers must run on the same event loop.
 """
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import contextlib

@@ -6,8 +6,6 @@ A test that waits for a passing state misses it on a busy machine. With `PYDRM_L
 that interval, so such a test fails on any machine.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

@@ -1,7 +1,5 @@
 """Runs a function in a forked process."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 

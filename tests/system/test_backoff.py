@@ -1,7 +1,5 @@
 """Backoff between attempts."""
 
-from __future__ import annotations
-
 from pydrm.system.backoff import Backoff
 
 

@@ -1,7 +1,5 @@
 """What a debugger stops at a breakpoint; tests/scenarios/acceptance/test_host_app.py has a real one."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from pathlib import Path

@@ -1,7 +1,5 @@
 """DNS lookups: scheduling, shared results and shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """Nothing in an app's logging ends a node or a resource, and its errors go to stderr."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import io

@@ -1,7 +1,5 @@
 """A node raises the open file limit when it needs to, and otherwise leaves the app a reserve."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

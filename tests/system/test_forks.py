@@ -1,7 +1,5 @@
 """Forked children neither keep nor disturb a node's descriptors."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

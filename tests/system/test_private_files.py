@@ -1,7 +1,5 @@
 """No definition makes a node read its own key, tokens, Raft state or environment."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """The thread pool, and pydrm's independence of the default executor."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor, wait

@@ -1,7 +1,5 @@
 """Unix sockets whose paths are too long for a socket address, on Linux and as on macOS, which has no /proc."""
 
-from __future__ import annotations
-
 import socket
 import stat
 from collections.abc import Callable

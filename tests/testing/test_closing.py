@@ -1,7 +1,5 @@
 """`before_close`, `retrying` and `note_loss` under the fixtures and the conformance checks."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Each fault of `check_kind` really happens: a handler fails if it mishandles that fault alone."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The demo's arguments and its two views. tests/scenarios/acceptance runs the whole demo."""
 
-from __future__ import annotations
-
 import argparse
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of the connection log's analysis, on fixed example logs."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

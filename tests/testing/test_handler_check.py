@@ -1,7 +1,5 @@
 """`check_handler` and `simulate --app` pass only if the handler has run."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm import InvalidResource, Resource

@@ -1,7 +1,5 @@
 """`from pydrm.testing import SimulatedCluster` works, and costs nothing where it is not used."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Links with real sockets: an echo server at each end."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import socketserver

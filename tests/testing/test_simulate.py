@@ -1,7 +1,5 @@
 """`python -m pydrm.testing.simulate`: its output, which is independent of the number of processes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

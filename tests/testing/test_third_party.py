@@ -1,7 +1,5 @@
 """The third party against real websocket clients."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

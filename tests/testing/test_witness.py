@@ -1,7 +1,5 @@
 """The third party as a separate process, with its connection log read from outside."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

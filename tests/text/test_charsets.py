@@ -1,7 +1,5 @@
 """A byte order mark decides the encoding, then the given name, and otherwise it is UTF-8."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.text.charsets import NotText, decode_text, encoding_named

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from pydrm.text.confusables import lookalike_warning

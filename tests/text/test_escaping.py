@@ -1,7 +1,5 @@
 """Third-party text cannot inject escape sequences or lines."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.text.escaping import one_line

@@ -1,7 +1,5 @@
 """Durations are parsed, and a byte order mark is stripped from files, secrets, responses and bodies."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Numbers in messages and events are written without an exponent."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 
 import pytest

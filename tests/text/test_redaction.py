@@ -1,7 +1,5 @@
 """No part of a secret is shown: not when it is truncated, parsed as part of a URL, or echoed by a server."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

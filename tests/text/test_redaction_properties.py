@@ -1,7 +1,5 @@
 """Properties of `redact`: no usual form of a secret survives, and other text does."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from urllib.parse import quote, quote_plus

@@ -1,7 +1,5 @@
 """Redacted copies of exceptions."""
 
-from __future__ import annotations
-
 import traceback
 from urllib.error import HTTPError
 

@@ -1,7 +1,5 @@
 """`reworded` fits the texts that `core` really stores. `tests/handlers/webhook` tests where they are shown."""
 
-from __future__ import annotations
-
 from importlib.resources import files
 
 import pytest

@@ -4,8 +4,6 @@ Routes for the admin page: `/`, and the static files in this package as `/page/N
 The page is plain HTML, CSS and JavaScript modules, without a build step. It loads no external assets.
 """
 
-from __future__ import annotations
-
 from importlib.resources import files
 
 from aiohttp import web

@@ -9,8 +9,6 @@ Authentication for the admin API.
     Rule 4.  A token in the file of read-only tokens is read-only, even if the other file has it too.
 """
 
-from __future__ import annotations
-
 import hmac
 import ssl
 from collections.abc import Mapping

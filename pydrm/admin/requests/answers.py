@@ -2,8 +2,6 @@
 JSON responses of the admin API, and `MANAGER`, the application key under which handlers find the manager.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 

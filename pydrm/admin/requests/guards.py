@@ -7,8 +7,6 @@ node's machine. First, a POST requires a JSON content type, which a cross-origin
 address, localhost or the configured name, which defeats DNS rebinding. The probes are exempt from all checks.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Awaitable, Callable
 

@@ -17,8 +17,6 @@ Error responses of the admin API.
 | unsent | 503 | retry the request; nothing was sent |
 """
 
-from __future__ import annotations
-
 import attrs
 
 from pydrm.errors import ClusterRefused, ConfigurationError, DrmError, InvalidResource, Unavailable

@@ -8,8 +8,6 @@ by the well-known phrases in it, such as "HTTP status 401". The `cause` of a row
 customers.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """Routes for budgets: rate limits and quotas shared by all nodes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from aiohttp import web

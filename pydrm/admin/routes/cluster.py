@@ -1,7 +1,5 @@
 """Routes for cluster status, nodes, voters, rebalancing, protocol upgrades and cluster-wide settings."""
 
-from __future__ import annotations
-
 import attrs
 from aiohttp import web
 

@@ -1,7 +1,5 @@
 """Routes for diagnosing resources: their history, their traffic, and the explanation of their states."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

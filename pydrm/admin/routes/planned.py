@@ -1,7 +1,5 @@
 """Routes for planned maintenance, such as a deploy: cordon, drain, plan and move."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from pydrm.admin.requests.answers import MANAGER, answer, answer_of

@@ -1,7 +1,5 @@
 """Routes for health probes and metrics. They require no authentication and accept any Host header."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from pydrm.admin.requests.answers import MANAGER

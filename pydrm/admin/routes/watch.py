@@ -12,8 +12,6 @@ The first update contains the full state. For a read-only token, the line with `
 The stream ends when its token is deleted, or its access changes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator, Callable, Sequence

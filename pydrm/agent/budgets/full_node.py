@@ -12,8 +12,6 @@ Otherwise one failing customer would use several times as many of the group's `s
 A `Move` would exempt the resource from rebalancing, and a `GiveUp` would count against this node's health.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
 

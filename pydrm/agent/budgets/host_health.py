@@ -1,7 +1,5 @@
 """`HostHealth`: tells a host that rejects everything from one that accepts other resources or other nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import islice
 

@@ -6,8 +6,6 @@ A restarting server drops all its connections at once. If they all came back wit
 every second in normal operation, so the jitter only applies once a significant fraction is lost.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from pydrm.system.clock import Random

@@ -4,8 +4,6 @@ Warns when a group's `sessions_per_day` run out.
 Failed attempts count, so a short outage can use them up. The resources then only wait, and would log nothing.
 """
 
-from __future__ import annotations
-
 from shlex import quote
 
 from pydrm.core.state.records.budgets import Budget

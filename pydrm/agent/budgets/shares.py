@@ -14,8 +14,6 @@ the number of the group's resources that it holds, which every node can compute 
 As a result, the shares in use never add up to more than one, however far a node lags behind.
 """
 
-from __future__ import annotations
-
 from itertools import dropwhile
 
 from pydrm.core.state.changes import BudgetChanged, BudgetDropped, Change

@@ -1,7 +1,5 @@
 """Warnings about a budget or a cooldown that has no effect, because a resource is not in the intended group."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 

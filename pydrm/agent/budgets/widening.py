@@ -12,8 +12,6 @@ say whom its limit applies to, and one customer may appear as many tenants, so t
              then close it with "too many requests".
 """
 
-from __future__ import annotations
-
 import attrs
 
 TENANTS = 3

@@ -1,7 +1,5 @@
 """Futures on which handlers wait for a checkpoint or a watermark to be committed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 

@@ -6,8 +6,6 @@ the due time and doesn't restart the delay. After a restart, `resume` subtracts 
 writes; `due_at` and `watched` are used by the application's event loop.
 """
 
-from __future__ import annotations
-
 from pydrm.core.decide.timeline import Ages
 from pydrm.core.state.changes import Change
 from pydrm.core.state.event_store_changes import DeliveryChanged, DeliveryDropped, SubscriptionEnded

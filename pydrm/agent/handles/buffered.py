@@ -1,7 +1,5 @@
 """What a handle knows of the messages that wait in memory while a live feed's callback fails, and of their repeats."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import attrs

@@ -13,8 +13,6 @@ A step that has nothing to wait for takes no time. So the last three count from 
 whose handler hangs would keep its successor waiting for all of `drain_timeout`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

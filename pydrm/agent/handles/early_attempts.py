@@ -8,8 +8,6 @@
 `PendingRefreshes` holds the `refresh` calls, which also wait for the result of the attempt.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from math import inf

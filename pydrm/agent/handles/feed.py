@@ -9,8 +9,6 @@ A run always has one, as `hold._calls.feed`. The subclasses are in `handlers/del
     Feed itself       all others, and the time between runs       at the server, so there is nothing to do
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future

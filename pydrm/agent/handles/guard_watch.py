@@ -10,8 +10,6 @@ start, or was paused then, or was failing before it came here, or has been open 
 address.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from pydrm.agent.handles.failure import NOT_PUBLIC, OWN_ADMIN_API

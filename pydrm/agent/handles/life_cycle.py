@@ -20,8 +20,6 @@ The life cycle of a `Handle`: its phases, and how each trigger changes them. Pur
 A handle is gone once its task has finished, in whatever phase.
 """
 
-from __future__ import annotations
-
 import enum
 
 

@@ -4,8 +4,6 @@ Removes a resource's secrets from texts and exceptions of the application, befor
 A callback may quote a message in which the server echoes a credential.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

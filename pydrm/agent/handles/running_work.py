@@ -1,7 +1,5 @@
 """Lets a graceful release or a reconnect wait for the work that is running, and keeps new work from starting."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager

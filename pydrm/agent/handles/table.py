@@ -1,7 +1,5 @@
 """The handles of this node, by assignment and fencing token."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from pydrm.agent.handles.handle import Handle

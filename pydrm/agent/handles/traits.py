@@ -5,8 +5,6 @@ They are looked up by name, because a node also needs them for kinds that it has
 here, including an application's own, keeps a connection open.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from pydrm.core.state.records.definitions import SOURCE_PREFIX

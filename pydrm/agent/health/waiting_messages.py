@@ -8,8 +8,6 @@ time, and the marks of thousands of feeds are cleared by a few commands when the
 Since protocol 10.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -8,8 +8,6 @@ From protocol 3 on, `resume` subtracts the elapsed time after a restart. The lea
 cooldown with its remainder. This works with any protocol and keeps the duration in the state up to date.
 """
 
-from __future__ import annotations
-
 from math import ceil
 
 from pydrm.agent.leader.timers import TimerQueue

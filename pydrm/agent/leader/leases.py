@@ -1,7 +1,5 @@
 """Expires leases that weren't renewed. Sans I/O; this is the voters' side of the protocol in `lease`."""
 
-from __future__ import annotations
-
 import math
 
 import attrs

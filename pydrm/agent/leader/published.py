@@ -5,8 +5,6 @@ An id is kept for `PUBLISHED_WINDOW_S` to deduplicate events that are published 
 measures from the moment it applied the event. After a restart, `resume` subtracts the elapsed time.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 

@@ -5,8 +5,6 @@ As with leases, each node starts a timer when it applies the change, and the com
 restart, `resume` subtracts the elapsed time.
 """
 
-from __future__ import annotations
-
 from pydrm.agent.leader.timers import TimerQueue
 from pydrm.core.commands.resources import EndQuarantine
 from pydrm.core.decide.timeline import Ages

@@ -1,7 +1,5 @@
 """The leader's timer queue, and the recovery of running timers after a restart. Sans I/O."""
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections.abc import Hashable

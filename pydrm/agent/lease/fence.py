@@ -6,8 +6,6 @@ because fencing must not wait for an application thread. Each update is a single
 interpreter makes atomic, and readers copy the dictionary.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -5,8 +5,6 @@ After shutdown(2) or close(2) the kernel keeps retransmitting it, for minutes if
 reach the third party after the next holder has connected.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -12,8 +12,6 @@ lease, but no resource is held twice.
              unless the handler has `on_unfenced="token"`: its third party then rejects stale tokens.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from pydrm.agent.lease.fence import SHARED, Fence, Sock, shut

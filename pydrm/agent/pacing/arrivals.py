@@ -12,8 +12,6 @@ The closed connections may all belong to one customer whose quota is used up. So
 one more now and then, with exponential backoff. If that one opens, they no longer count.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from math import inf
 

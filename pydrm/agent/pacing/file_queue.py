@@ -1,7 +1,5 @@
 """Makes handlers wait, in order, while the process has no file descriptors to spare; see `system.file_limit`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from itertools import islice

@@ -10,8 +10,6 @@ Limits how many handles are in their first attempt to open, for each third party
              none while its event loop lags.
 """
 
-from __future__ import annotations
-
 import math
 from collections import OrderedDict, deque
 from collections.abc import Iterable

@@ -15,8 +15,6 @@ nodes apply the same log, so they agree on the order without a message or a repl
              and open in it.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable
 

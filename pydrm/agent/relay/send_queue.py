@@ -6,8 +6,6 @@ Preserves the order of `send` calls for a resource while some of the data is wai
     Rule 3.  If later data was sent in the meantime, the rejected request fails instead of being retried.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import itertools

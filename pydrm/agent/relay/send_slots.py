@@ -6,8 +6,6 @@ A resource may start another send only while it uses less room than is still fre
 Hahne, "Dynamic queue length thresholds for shared-memory packet switches" (1998).
 """
 
-from __future__ import annotations
-
 from pydrm.engine.links.rpc import OUTSTANDING_BYTES_MAX, OUTSTANDING_MAX
 
 

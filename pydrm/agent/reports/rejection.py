@@ -1,7 +1,5 @@
 """Converts a rejection by the cluster into an exception for the caller."""
 
-from __future__ import annotations
-
 from pydrm.core.state.responses import Reason, Rejected
 from pydrm.errors import ClusterRefused, DrmError, Superseded, Unavailable
 from pydrm.text.wording import reworded

@@ -5,8 +5,6 @@ All such text passes through this module. It may be a whole HTML page, or contai
 aren't UTF-8 do (PEP 383). Converting an exception to a string may also fail.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX

@@ -11,8 +11,6 @@ added it from its own configuration, even after an earlier `apply` removed it. I
 ownership of these resources instead.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """`pydrm init`: form a cluster of identical replicas."""
 
-from __future__ import annotations
-
 import argparse
 
 import attrs

@@ -1,7 +1,5 @@
 """`pydrm nodes`: list nodes, change the voters, or forget a node."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Mapping

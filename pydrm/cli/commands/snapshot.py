@@ -1,7 +1,5 @@
 """`pydrm snapshot`: list and verify the snapshots in a data directory. Read-only; takes no lock."""
 
-from __future__ import annotations
-
 import argparse
 from pathlib import Path
 from typing import Any

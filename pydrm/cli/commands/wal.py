@@ -1,7 +1,5 @@
 """`pydrm wal`: inspect the write-ahead log, or verify a whole data directory. Read-only; takes no lock."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import time

@@ -1,7 +1,5 @@
 """Logging for `pydrm run`: one record per line on stderr, including the fields in `extra`."""
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Mapping

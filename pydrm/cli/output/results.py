@@ -1,7 +1,5 @@
 """Prints a node's response as JSON or as text."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """A full-screen terminal display that quits on `q`, and helpers that make lines fit it."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

@@ -1,7 +1,5 @@
 """Prints tables, using rich if it is installed and stdout is a terminal."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 

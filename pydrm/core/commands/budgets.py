@@ -1,7 +1,5 @@
 """Budget commands; see `decide.budgets`."""
 
-from __future__ import annotations
-
 import msgspec
 
 from pydrm.core.commands.request import Command

@@ -1,7 +1,5 @@
 """Commands for events and their deliveries; see `decide.event_store`."""
 
-from __future__ import annotations
-
 import enum
 
 import msgspec

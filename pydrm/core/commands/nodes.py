@@ -1,7 +1,5 @@
 """Commands for nodes and their leases; see `decide.nodes`."""
 
-from __future__ import annotations
-
 import msgspec
 
 from pydrm.core.commands.request import Command

@@ -7,8 +7,6 @@ each identifies the state that its proposer saw, and is rejected if that has cha
 either, because it repeats an earlier one.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -1,7 +1,5 @@
 """Commands for cluster-wide settings; see `decide.settings` and `decide.recovery`."""
 
-from __future__ import annotations
-
 from pydrm.core.commands.request import Command
 from pydrm.core.state.records.settings import Voter
 

@@ -23,8 +23,6 @@ Decisions about budgets: cluster-wide limits on a group of resources that use th
 In rule 6, a holder cannot ask before protocol 9, and a resource that is not open waits too before protocol 3.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from math import isfinite
 from zlib import crc32

@@ -1,7 +1,5 @@
 """The result of a decider."""
 
-from __future__ import annotations
-
 import msgspec
 
 from pydrm.core.state.changes import Change

@@ -1,7 +1,5 @@
 """Collects the changes of a decision before they are written."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from pydrm.core.decide.handoff import Context, Trigger, after

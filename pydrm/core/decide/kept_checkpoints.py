@@ -14,8 +14,6 @@ During a deploy, a source may land on a replica whose release lists fewer resour
 `Draft` applies rules 1 and 2 when an assignment ends. This module has the two stages of rule 4.
 """
 
-from __future__ import annotations
-
 from heapq import merge
 from itertools import islice, takewhile
 

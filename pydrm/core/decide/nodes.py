@@ -1,7 +1,5 @@
 """Decisions about nodes: joins, leases, shutdown, capabilities, cordons, and forgetting nodes that are down."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from pydrm.core.commands.nodes import Cordon, Describe, Drain, Expire, ForgetNode, Join, Renew, Resign, Uncordon

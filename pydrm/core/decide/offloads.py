@@ -11,8 +11,6 @@ The state only has an `Offloaded` record for such a subscription, with a key and
     Rule 4.  A restored event gets a new number, so a late removal of the old number cannot delete it.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ Voters are changed one at a time, by compare-and-set on their revision. The engi
 change overlaps every quorum after it. The state only records the voters.
 """
 
-from __future__ import annotations
-
 import re
 
 from msgspec.structs import replace

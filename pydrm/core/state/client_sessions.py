@@ -7,8 +7,6 @@ requests below it are rejected, so late duplicates have no effect and the table 
 incarnation, whose requests are rejected from then on.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from pydrm.core.state.records.nodes import Incarnation

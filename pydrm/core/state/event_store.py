@@ -8,8 +8,6 @@
              they referred to are dropped incrementally, by cleanups.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import assert_never
 

@@ -7,8 +7,6 @@ resource that one request takes from a dead node and assigns to another therefor
 The Raft log has no clock, so timestamps come from lease renewals; see `State.wall_ms`.
 """
 
-from __future__ import annotations
-
 import enum
 from collections import OrderedDict
 from collections.abc import Callable, Mapping

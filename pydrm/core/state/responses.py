@@ -5,8 +5,6 @@ Results are cached for as long as a client may retry its request, so they are pa
 text of a rejection must therefore not change while two versions may run together; see `decide.protocol`, rule 4.
 """
 
-from __future__ import annotations
-
 import enum
 
 import msgspec

@@ -2,8 +2,6 @@
 `CachedFilter`: filters the keys of a table, caching the results instead of retesting after each command.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Hashable, Iterable
 
 

@@ -5,8 +5,6 @@ It is a dict partitioned by number range. A single dict of a million items would
 oldest items were removed, every search for the oldest item would scan their empty slots.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 _RANGE_BITS = 14

@@ -11,8 +11,6 @@ The shards therefore only map plain strings to untracked records, and an assignm
 number.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Hashable, Iterator, ValuesView
 from functools import reduce

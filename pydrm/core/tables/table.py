@@ -6,8 +6,6 @@ only hashes the old and the new record (Clarke et al., "Incremental Multiset Has
 It detects accidental divergence between replicas, not tampering.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterator
 from hashlib import blake2b
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Resolves `discover` to the addresses of the replicas, and determines this replica's own address."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import suppress

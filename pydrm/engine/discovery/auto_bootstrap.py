@@ -14,8 +14,6 @@ Runs `init` or `recover` without an operator when the Kubernetes pod list allows
              replica gives up its state for an unrelated cluster only if that runs in the listed pods.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Mapping

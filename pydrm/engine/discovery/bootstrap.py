@@ -15,8 +15,6 @@ every replica involved, and finally tells them to carry the cluster spec out.
              may have found a survivor that had not promised yet, and resumed the old cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Sequence
 from hashlib import blake2b

@@ -1,7 +1,5 @@
 """The result of probing a set of addresses, and the conclusions that can be drawn from it. Pure."""
 
-from __future__ import annotations
-
 import msgspec
 
 from pydrm.engine.links.frames import ReplicaStatus

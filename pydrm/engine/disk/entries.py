@@ -6,8 +6,6 @@ it is the very first entry, which is the same on every node. PySyncObj reads the
 entries after it.
 """
 
-from __future__ import annotations
-
 from array import array
 
 Command = bytes

@@ -11,8 +11,6 @@ The encoding of journal records, which form the body of a batch (see `segment_fo
 All numbers are little-endian.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 

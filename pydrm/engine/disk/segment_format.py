@@ -14,8 +14,6 @@ previous one is on disk. A bad batch at the end of the last segment is therefore
 on. Any other bad batch is corruption. All numbers are little-endian.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 import zlib

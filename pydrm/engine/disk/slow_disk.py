@@ -5,8 +5,6 @@ Votes, acknowledgements and new entries wait for syncs. A single slow sync is ha
 in close succession are added up.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from pathlib import Path
 

@@ -5,8 +5,6 @@ The app, its clients or the resources may use up the descriptors of the process.
 log segment has to stop, so it gives up a spare descriptor instead, and takes it back as soon as one is free.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

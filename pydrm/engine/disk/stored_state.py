@@ -5,8 +5,6 @@ A recovery, its dry run and the check of a backup all use this, so they agree on
 takes no lock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -10,8 +10,6 @@ section 4.2.1.6; SPIFFE names workloads in the same way). A DNS name would not d
 that DNS does not allow, stays the same wherever the node runs, and means nothing without the name of its cluster.
 """
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Mapping
 from datetime import UTC, datetime

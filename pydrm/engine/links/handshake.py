@@ -13,8 +13,6 @@ Pure functions that decide from `Hello` frames which nodes may connect and when 
              is a non-voting node until a command promotes it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from hashlib import blake2b
 

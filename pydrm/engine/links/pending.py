@@ -9,8 +9,6 @@ Limits the number and duration of unauthenticated connections, and the connectio
     Rule 4.  Only rule 1 applies to outgoing connections.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

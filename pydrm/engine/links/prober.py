@@ -4,8 +4,6 @@ Sends a single `Probe` to an address whose node is unknown, and returns the resp
 A probe uses the same port and the same TLS as a link, but its connection closes after one exchange.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -16,8 +16,6 @@ Messages are split into chunks and reassembled by the receiver.
              crashes, the rest never arrives, although the link to the relay stays open.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Collection, Iterator

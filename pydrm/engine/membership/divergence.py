@@ -12,8 +12,6 @@ Replicas that applied the same entries are equal. If two differ, one of them has
              and stopping the others would turn a harmless difference into an outage.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection
 

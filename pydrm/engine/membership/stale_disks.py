@@ -24,8 +24,6 @@ lost its vote. The next rules rely on Raft's guarantee that a leader has every c
              committed entries for a leader with any older list.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 

@@ -7,8 +7,6 @@ acknowledgements reach the core only up to the last entry that is on the leader'
 leader.
 """
 
-from __future__ import annotations
-
 from pydrm.engine.disk.journal import Journal
 from pydrm.engine.raft.syncobj import Core, Peers
 

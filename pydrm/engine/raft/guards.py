@@ -23,8 +23,6 @@ PySyncObj's own snapshots are never taken, sent or accepted: there is no frame f
 Entries that the core would unpickle or interpret are rejected: `acceptable` allows only plain commands and no-ops.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from pydrm.engine.disk.entries import NO_OP, REGULAR, Entry

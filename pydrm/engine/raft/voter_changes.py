@@ -15,8 +15,6 @@ As a result, voter lists that are in use at the same time differ by at most one 
 Theory and Practice", 2014, sections 4.1 and 4.2.2).
 """
 
-from __future__ import annotations
-
 from pydrm.core.codec import changes_voters, voter_to_change
 from pydrm.engine.disk.journal import Journal
 from pydrm.engine.raft.acknowledgements import Acknowledgements

@@ -8,8 +8,6 @@ Events and definitions are bulk data. They wait here, in order, until the `Windo
 them, so that a burst doesn't delay releases, checkpoints or deliveries.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable

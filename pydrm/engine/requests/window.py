@@ -6,8 +6,6 @@ too large for a narrow link or too small for a distant one, so the size follows 
 latency of a request, minus the lowest latency in the same burst.
 """
 
-from __future__ import annotations
-
 import math
 
 _BYTES_MIN = 128 * 1024

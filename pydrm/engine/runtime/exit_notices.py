@@ -15,8 +15,6 @@ create or forward one.
              have a valid copy of the lease.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -20,8 +20,6 @@ waiting thread is awake. So the engine may wait for tenths of a second, whatever
     Rule 4.  An idle process wakes no loop for this: the engine checks the CPU time when it is awake anyway.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import selectors

@@ -2,8 +2,6 @@
 A timer that calls a function periodically, and promptly after `wake`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -5,8 +5,6 @@ All I/O goes through a function that is written in C. So a call did none if it o
 such as `dict.get`. Its duration would be easier to measure, but depends on the machine's load.
 """
 
-from __future__ import annotations
-
 import inspect
 import sys
 import time

@@ -9,8 +9,6 @@
 `Invocation` collects the facts, and `MessageCall` or `RetryBuffer` takes the step. Decision 0018 has the reasons.
 """
 
-from __future__ import annotations
-
 import enum
 
 import attrs

@@ -7,8 +7,6 @@ After an error, the next call gets the first half, and each success doubles the 
 is too large for the database's timeout, and it finds the one message that the callback rejects. See decision 0049.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

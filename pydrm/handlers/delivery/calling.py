@@ -4,8 +4,6 @@
 `Invocation.attempt` makes each call, and `after_failure` decides what follows a failure.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, NoReturn
 

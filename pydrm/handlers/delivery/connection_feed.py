@@ -15,8 +15,6 @@ is behind, part of that is still in the socket or at the server. So reading cont
 doesn't in time, the size of the loss is unknown, and the log says "at least".
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from abc import abstractmethod

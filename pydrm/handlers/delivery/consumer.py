@@ -6,8 +6,6 @@ It doesn't read. The Redis kinds pass it what they have received, and `Receiver`
 A callback may change `message.data`. So the position is read before the call, and a retry's data is decoded again.
 """
 
-from __future__ import annotations
-
 import logging
 from abc import ABC, abstractmethod
 from collections.abc import Sequence

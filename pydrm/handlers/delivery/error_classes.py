@@ -1,7 +1,5 @@
 """What the class of a callback's exception says about its cause. Pure. A missing name only costs a delay."""
 
-from __future__ import annotations
-
 from json import JSONDecodeError
 
 from pydrm.errors import ConfigurationError

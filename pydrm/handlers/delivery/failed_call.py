@@ -1,7 +1,5 @@
 """`FailedCall`: one exception of a message callback, and how it appears in the logs, the counters and the status."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Hashable
 

@@ -25,8 +25,6 @@
              first position also waits that long, because the position would pass the message.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sequence

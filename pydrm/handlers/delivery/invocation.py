@@ -4,8 +4,6 @@
 `MessageCall` adds the loop of attempts for the kind's task, and `RetryBuffer` makes those of a buffered message.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

@@ -1,7 +1,5 @@
 """What the checkpoint of a hold says about its next connection. `Replay` has what follows from that."""
 
-from __future__ import annotations
-
 from pydrm.agent.handles.hold import Hold
 
 

@@ -4,8 +4,6 @@
 When it is full, the feed with the most bytes loses its oldest messages. So a busy feed never costs a quiet one any.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections.abc import Collection

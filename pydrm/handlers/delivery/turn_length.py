@@ -12,8 +12,6 @@ An idle app must keep its short pauses, though, and two things make it look busy
   recent turns are therefore always short, and the gaps that they cause limit the other turns.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 # Short enough for the app's requests, and long enough that a thousand quick callbacks share one yield.

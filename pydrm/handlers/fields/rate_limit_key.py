@@ -5,8 +5,6 @@ The key is the host, plus the port unless it is the default web port. So all web
 that use one server share a cooldown. Services on other ports of the same machine are not affected.
 """
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from urllib.parse import urlsplit

@@ -10,8 +10,6 @@ A check must not harm a resource whose old value still works:
              A file takes at most one, so a few slow files don't delay the others.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 from collections.abc import Mapping

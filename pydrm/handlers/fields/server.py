@@ -9,8 +9,6 @@ Decides what the values in a URL template do to its server, which is its host an
 `add` rejects a value that breaks rule 2. A source also needs to know which fields of an entry fall under rule 1.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from collections.abc import Callable, Mapping, Sequence

@@ -5,8 +5,6 @@ Every node that may hold the resource must be able to read that form, and it mus
 next, because a changed definition reopens its resource. See `table.in_stored_form`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import cast
 

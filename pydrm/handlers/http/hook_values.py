@@ -5,8 +5,6 @@ A hook sets literal credentials, with no reference to show instead. So the parts
 server may echo one in its close reason. `text.credentials` selects them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping

@@ -18,8 +18,6 @@ validator such as the time of the newest row misses a deletion, which moves an e
 The cache is not in the checkpoint, which has no room for it. The first pass of each holder is unconditional.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import attrs

@@ -7,8 +7,6 @@
              together with the transport, and would discard the unparsed bytes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

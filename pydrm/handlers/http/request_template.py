@@ -2,8 +2,6 @@
 The fields `method`, `url`, `headers` and `body`, which polls and streams have in common. Pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from urllib.parse import SplitResult
 

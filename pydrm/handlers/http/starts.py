@@ -11,8 +11,6 @@ start of a request is counted, so one that hangs delays no other.
              groups of results, and each of these takes a commit.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 

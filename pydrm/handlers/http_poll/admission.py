@@ -8,8 +8,6 @@ A blocked poll is shown in one of three ways:
     otherwise                                       as retrying; no failure is counted
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 
 import attrs

@@ -16,8 +16,6 @@ others return to their phases, so the same polls would be rejected in every inte
 Only polls that are claimed follow these rules. The others aren't batched.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from pydrm.handlers.http_poll.schedule import next_due_s, phase_after_s

@@ -4,8 +4,6 @@
 Unlike the delay of a failure, such a delay starts no cooldown for other polls.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from pydrm.agent.handles.hold import Hold

@@ -7,8 +7,6 @@ poll's URL when the link was saved. The name alone isn't enough, because "page_t
 because the link of a quiet feed may still have the initial `since`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from urllib.parse import parse_qs, unquote_plus, urlsplit, urlunsplit
 

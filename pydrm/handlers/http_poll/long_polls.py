@@ -14,8 +14,6 @@ A poll with a short interval starts as a long poll. After that:
     held a retry, and then failed again         ordinary, unless its interval is tiny
 """
 
-from __future__ import annotations
-
 import attrs
 
 # A request that lasts this long, and longer than the interval, was held by the server.

@@ -11,8 +11,6 @@
 A move, a change of the list or a new value of a secret file costs one unconditional pass, or two with weak validators.
 """
 
-from __future__ import annotations
-
 import enum
 
 import attrs

@@ -5,8 +5,6 @@ A release doesn't wait for anything that may take arbitrarily long: the budget f
 no news yet, or the backoff of a callback. The next holder then continues the poll at once.
 """
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager
 
 import attrs

@@ -14,8 +14,6 @@ few milliseconds. So step 1 is skipped, and so is step 4 if nothing changed. The
 of the resource's phase, which is when the previous holder would have polled.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 from collections.abc import Callable

@@ -6,8 +6,6 @@
     no response, an unreadable body, or a failed hook          a failed poll
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

@@ -5,8 +5,6 @@ A poll keeps no connection, so it counts as open from its first usable response,
 previous holder's last poll succeeded. Only a change is reported, not every poll.
 """
 
-from __future__ import annotations
-
 import enum
 
 import attrs

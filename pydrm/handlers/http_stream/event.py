@@ -2,8 +2,6 @@
 `StreamEvent`: the message passed to the callback of an http_stream resource.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import attrs

@@ -4,8 +4,6 @@
 A plan is built once when a resource is added, to validate it, and again for each connection.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from pydrm.errors import Temporary

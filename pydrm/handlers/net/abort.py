@@ -1,7 +1,5 @@
 """`abort`: closes a connection immediately, discarding unsent data."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

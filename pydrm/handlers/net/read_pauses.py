@@ -5,8 +5,6 @@ The length of a queue cannot tell that. A callback that takes batches has a long
 is empty for a moment whenever reading resumes, while megabytes wait in the socket and at the server.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import fcntl

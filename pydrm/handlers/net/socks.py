@@ -2,8 +2,6 @@
 The client side of SOCKS 5 (RFC 1928 and 1929), SOCKS 4 and SOCKS 4A.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import socket

@@ -5,8 +5,6 @@ At the end of a connection, the outer layer fills the inner one's buffer at most
 The inner one discards what it has read ahead during a pause. That applies to both asyncio and uvloop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """`GuardedConnection`: a redis-py connection whose socket is guarded before it connects."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -5,8 +5,6 @@ The query is that of the Sentinel client spec, over connections that a hold guar
 that an unreachable one causes no delay, and one that has missed a failover is outvoted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 from collections import Counter

@@ -5,8 +5,6 @@ All errors are Temporary, so the agent retries. This module is separate from `li
 the redis package.
 """
 
-from __future__ import annotations
-
 import contextlib
 from functools import cache, lru_cache
 from importlib.util import find_spec

@@ -1,7 +1,5 @@
 """`Envelope`: the parts of a webhook's requests that are the same for all events, with the secrets filled in."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import attrs

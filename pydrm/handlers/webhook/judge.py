@@ -8,8 +8,6 @@ Its `Outcome` answers three questions, which the dispatcher and `ReceiverHealth`
     Does it pause, or leave this run?      `Setback.pause`, `error`
 """
 
-from __future__ import annotations
-
 import attrs
 
 from pydrm.agent.handles.failure import WEBHOOK, Decision, FailedAttempt, Step, decide

@@ -14,8 +14,6 @@ are still a rate limit if they pile up faster than retries explain them. But bad
 nightly job, so those that their topic identifies don't count.
 """
 
-from __future__ import annotations
-
 from math import inf
 
 import attrs

@@ -6,8 +6,6 @@ periodically. Each receiver has its own host, so the limit on warnings applies t
 a lower limit, so that an unsteady one cannot use up the warnings that would name the others.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections import defaultdict

@@ -6,8 +6,6 @@ Waiting for a shared slot alone would put it behind other webhooks' hanging requ
 alone would send a burst one event at a time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

@@ -15,8 +15,6 @@ half of those 7. But requests also time out without a queue, and a smaller windo
 Rules 2 and 3 protect slow receivers that work in parallel. Without them, some get their events several times later.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ Close code 1013, and any close code with a reason such as "too many requests", i
 `http.rejection` for HTTP statuses, and `is_expiry` for expired credentials, which are not a failure.
 """
 
-from __future__ import annotations
-
 import re
 from http import HTTPStatus
 

@@ -1,7 +1,5 @@
 """Applies the URL, headers, messages and maximum age set by an `on_connect` hook to an endpoint."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import attrs

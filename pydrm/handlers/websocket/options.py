@@ -4,8 +4,6 @@
 The defaults and limits are in the table `endpoint.FIELDS`.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from pydrm.core.state.records.resource import Json

@@ -1,7 +1,5 @@
 """Calls the app's functions, async or plain, and keeps the secrets in their errors from spreading."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import inspect

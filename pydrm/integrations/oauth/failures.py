@@ -1,7 +1,5 @@
 """Keeps an outage of the token endpoint from being logged at every attempt of every account."""
 
-from __future__ import annotations
-
 import threading
 from collections import OrderedDict
 from typing import Any

@@ -15,8 +15,6 @@ A pause ends at a whole second, and its milliseconds are a note for the other pr
 if the provider has responded to the rejection with the same token.
 """
 
-from __future__ import annotations
-
 import math
 
 from pydrm.integrations.oauth.stores import Grant

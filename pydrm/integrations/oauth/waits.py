@@ -1,7 +1,5 @@
 """What a caller that needs a new token can be waiting for. The texts become a resource's status."""
 
-from __future__ import annotations
-
 import enum
 
 

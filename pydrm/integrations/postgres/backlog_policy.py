@@ -1,7 +1,5 @@
 """Decides how many of a webhook's events `BacklogTable` moves out of the event store, and how many back. Pure."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Sequence
 

@@ -5,8 +5,6 @@ A position that doesn't increase within a connection is a loss. Replays and hear
 logged. But a sequence that restarts between two connections looks like a replay, so a long replay is a warning.
 """
 
-from __future__ import annotations
-
 import logging
 
 import attrs

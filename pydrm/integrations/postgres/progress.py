@@ -4,8 +4,6 @@
 `Streams` can't see what pydrm does with a callback's error. It only sees whether the next call has the same message.
 """
 
-from __future__ import annotations
-
 import enum
 import weakref
 from collections.abc import Sequence

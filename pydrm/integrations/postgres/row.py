@@ -17,8 +17,6 @@ that rolls back and reuses the session of a disconnected client would also have 
 The gate is taken and released within one request, so a client that freezes never has it.
 """
 
-from __future__ import annotations
-
 import hashlib
 from contextlib import suppress
 from typing import Any, NamedTuple

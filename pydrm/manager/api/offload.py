@@ -1,7 +1,5 @@
 """`Offload`: the event store's side of moving a webhook's backlog to other storage and back; see `decide.offloads`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from pydrm.core.commands.event_store import RemoveOffloaded, RestoreOffloaded

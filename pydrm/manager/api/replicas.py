@@ -1,7 +1,5 @@
 """The operator's commands for identical replicas, which create no cluster by themselves without `pod_selector`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from pydrm.errors import ClusterRefused, ConfigurationError

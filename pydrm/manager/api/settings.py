@@ -1,7 +1,5 @@
 """Cluster-wide settings that can be changed at runtime."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 

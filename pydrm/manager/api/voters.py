@@ -5,8 +5,6 @@ A voter counts towards the quorum size even while it is down, so remove voters t
 tolerate two failures. All other nodes can be non-voting (`role = "worker"`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 

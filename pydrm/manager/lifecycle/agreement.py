@@ -1,7 +1,5 @@
 """Whether the nodes agree on a part of their configuration; see `core.decide.configured` for the rules."""
 
-from __future__ import annotations
-
 from pydrm.core.decide.configured import DigestOf, disagreeing, outnumbering
 from pydrm.core.state.records.nodes import Incarnation
 from pydrm.manager.lifecycle.node import RunningNode

@@ -1,7 +1,5 @@
 """Lets a stopping node finish the API calls in progress, and reject new ones so that clients try another node."""
 
-from __future__ import annotations
-
 from pydrm.errors import Unavailable
 from pydrm.system.clock import Clock
 

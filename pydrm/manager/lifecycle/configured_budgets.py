@@ -4,8 +4,6 @@ Applies the edits of configured budgets once all running nodes have the same one
 `seeding` adds the missing budgets. One that was deleted from the configuration stays, because its resources may too.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from hashlib import blake2b

@@ -11,8 +11,6 @@ A label selector alone is unreliable: a rollout can change it, and workers or Jo
     Rule 4.  A pod that isn't selected is SIMILAR if it resembles this one, or has a replica's variables.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Sequence
 from typing import Any

@@ -5,8 +5,6 @@ Every node reports its own lack of quorum. Only the leader reports an absent vot
 once. No warning suggests `pydrm recover`, because a node cannot tell dead voters from a partition.
 """
 
-from __future__ import annotations
-
 from pydrm.engine import EngineStatus
 from pydrm.engine.links.link_problems import MAY_BE_CUT_OFF, unreachable
 from pydrm.system.log import event, get_logger

@@ -1,7 +1,5 @@
 """How much longer a third party's cooldowns last."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from operator import itemgetter
 

@@ -1,7 +1,5 @@
 """Says what keeps `webhooks.retry` from sending. Its texts quote nothing, so they can be shown to a customer."""
 
-from __future__ import annotations
-
 from pydrm.core.decide.configured import kept_definition
 from pydrm.core.decide.ownership import is_abandoned
 from pydrm.core.state.records.assignments import Condition

@@ -1,7 +1,5 @@
 """Collects a snapshot of a node's metrics."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from pydrm.config.config import Config

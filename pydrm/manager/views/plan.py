@@ -1,7 +1,5 @@
 """Views for maintenance: the effect of stopping a node, and the resources left on a drained node."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterator, Sequence

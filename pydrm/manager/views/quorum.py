@@ -1,7 +1,5 @@
 """The voters that are currently available, as seen by one node. Thread-safe."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence, Set
 from typing import Literal
 

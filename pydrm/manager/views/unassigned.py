@@ -1,7 +1,5 @@
 """Explains why no node can hold an unassigned resource."""
 
-from __future__ import annotations
-
 from functools import cached_property
 
 from pydrm.core.decide.placement.candidates import Candidates

@@ -11,8 +11,6 @@
              thousands separator in a built-in number field. `Readings` rejects such a row, so the others can be used.
 """
 
-from __future__ import annotations
-
 import contextlib
 import csv
 import io

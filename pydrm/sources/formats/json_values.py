@@ -5,8 +5,6 @@ Most parsers take the last of two equal keys. Here they are an error if their va
 would merge two entries. The check runs for each object, which also lets other threads run during a long document.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import json.scanner

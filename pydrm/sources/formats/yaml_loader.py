@@ -5,8 +5,6 @@ PyYAML takes the last of two equal keys. Here they are an error, because a forgo
 Aliases may expand to `EXPANDED_VALUES_MAX` values, or more in large files.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from functools import lru_cache

@@ -9,8 +9,6 @@ mass-deletion guard, to catch a source that mistakes a failure for an empty list
 rejects such a list.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

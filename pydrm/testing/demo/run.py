@@ -5,8 +5,6 @@ Starts a fake third party and several nodes, each in its own process. One node i
 another is stopped gracefully. The results come from the third party's connection log, never from the nodes.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

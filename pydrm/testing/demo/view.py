@@ -1,7 +1,5 @@
 """The output of the demo: a live display with rich on a terminal, and plain lines otherwise."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Protocol

@@ -5,8 +5,6 @@ Commands are applied immediately. The state machine and the event store are real
 resources owned by a source are not opened. `HeldCluster` must be created on a running loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import secrets

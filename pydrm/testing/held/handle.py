@@ -5,8 +5,6 @@ The handle, hold, lease and fence are the agent's real classes; the test plays t
 created on a running loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """A cluster of `pydrm run` processes on the loopback interface."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

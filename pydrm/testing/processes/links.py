@@ -6,8 +6,6 @@ link is cut, data is delayed, as TCP does when the network drops segments. It is
 is lost, and neither end gets an error. A new connection over a cut link is accepted but gets no response.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import warnings

@@ -4,8 +4,6 @@ Run a node as a `pydrm run` subprocess with its own configuration file.
 Tests interact with the node as an operator would: through signals, the command line and the logs.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -5,8 +5,6 @@ pydrm and PySyncObj run unmodified; only the clock, the network and the disks ar
 same run, event for event, so a rare failure can be replayed as often as needed.
 """
 
-from __future__ import annotations
-
 from pydrm.testing.simulation.cluster import SimulatedCluster
 
 __all__ = ["SimulatedCluster"]

@@ -9,8 +9,6 @@ These invariants replace those of `releases` about the configuration:
     once settled     If all nodes run the same release, its edits have been applied.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import Any
 

@@ -6,8 +6,6 @@ unreliable kernel also loses, delays and duplicates notices, so that some arrive
 after the watch has ended.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Test a handler against random faults in simulated time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 

@@ -14,8 +14,6 @@ The resource's `mood` field makes the handler misbehave:
 Its `before_close` field makes the handler register a function that "finishes", "hangs", "raises" or "refuses".
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable

@@ -11,8 +11,6 @@ Invariant checks for a simulated cluster.
                      balanced as possible, and nothing moves.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Collection, Mapping

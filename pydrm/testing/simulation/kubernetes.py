@@ -6,8 +6,6 @@ that is cut off. The list is served as the API's JSON, which the replicas read a
 usual invariants, no empty cluster may be formed while a listed pod has the state.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from functools import partial

@@ -8,8 +8,6 @@ Invariant checks that compare a source's resources with the list that the source
 An entry that the app also adds is owned by the app; see `Judge`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 
 from pydrm.core.state.records.assignments import Phase

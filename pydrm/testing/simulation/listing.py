@@ -5,8 +5,6 @@ The list records the history of its entries for `ListJudge`. It can also return 
 source must detect.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from random import Random

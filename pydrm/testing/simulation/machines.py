@@ -1,7 +1,5 @@
 """Fault injection for the nodes' processes, clocks and disks."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from pathlib import Path

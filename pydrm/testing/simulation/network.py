@@ -11,8 +11,6 @@ Bytes are in flight until the receiving process has read them, and the sockets h
 sender's write buffer, whether the link is narrow or cut or the receiver is frozen. An abort or a kill discards it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

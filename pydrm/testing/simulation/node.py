@@ -1,7 +1,5 @@
 """A simulated machine and its current or most recent process."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -8,8 +8,6 @@ The publication order and the dead letters come from the nodes' event stores. Th
 events were sent and accepted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from pydrm.core.state.records.events import DeliveryState

@@ -1,7 +1,5 @@
 """The pods of a simulated Kubernetes namespace, and their JSON as the API server sends it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Webhook subscriptions and event publishing in a simulated cluster."""
 
-from __future__ import annotations
-
 from pydrm.core.state.records.resource import Resource
 from pydrm.errors import DrmError
 from pydrm.testing.simulation.stage import Stage

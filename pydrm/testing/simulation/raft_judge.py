@@ -9,8 +9,6 @@ Check Raft's invariants after each event in a node's engine.
 The checks read the Raft logs and states directly instead of trusting the counts in `Raft`.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Collection
 

@@ -8,8 +8,6 @@ A request that has been sent arrives even if the sending process dies. A respons
 running.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterable

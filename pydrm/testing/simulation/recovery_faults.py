@@ -9,8 +9,6 @@ cluster form a second one by design, so no other fault may come between the step
     - A mistaken recovery can be undone, and loses nothing then.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from pathlib import Path
 

@@ -10,8 +10,6 @@ Limits the repeats of webhook requests, which "at_least_once" allows only where 
 The publication order comes from the nodes' event stores.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 from collections.abc import Callable, Iterable

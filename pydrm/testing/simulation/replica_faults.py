@@ -1,7 +1,5 @@
 """Random changes and faults for a cluster of identical replicas; see `RandomFaults`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path

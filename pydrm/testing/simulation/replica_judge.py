@@ -18,8 +18,6 @@ A lost quorum is a violation unless the run destroyed half or more of the curren
              violation even if the quorum survives, because rule 3 only counts the voters that remain.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Collection, Mapping
 

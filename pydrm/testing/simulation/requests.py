@@ -1,7 +1,5 @@
 """App and operator requests to a simulated cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -8,8 +8,6 @@ With small limits, the event store drops events. It counts them by webhook, so a
 With the real limits it never fills up, and each event is accounted for by its id.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext

@@ -1,7 +1,5 @@
 """A simulated source, the list that it reads, and the app's changes to the same resources."""
 
-from __future__ import annotations
-
 from pydrm.core.state.records.resource import Resource
 from pydrm.testing.simulation.listing import LIES
 from pydrm.testing.simulation.requests import Requests

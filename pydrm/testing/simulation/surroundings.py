@@ -1,7 +1,5 @@
 """Fault injection for the network and the third party."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from pydrm.testing.simulation.stage import Stage

@@ -9,8 +9,6 @@ With `overlap`, a resource may have two connections during a move: its holder's 
 once, and either may remain, so their tokens, positions and instants have no order.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, Protocol

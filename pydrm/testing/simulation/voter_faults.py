@@ -6,8 +6,6 @@ most one voter is without its disk at a time, and only if there are three or mor
 lost by design.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 

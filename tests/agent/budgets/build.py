@@ -1,7 +1,5 @@
 """A `Limiter` with a clock that the test sets."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from pydrm.agent.budgets.limiter import Limiter

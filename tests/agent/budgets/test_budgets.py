@@ -1,7 +1,5 @@
 """Cluster-wide budgets: connections and requests of all nodes, as counted by the third party."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable

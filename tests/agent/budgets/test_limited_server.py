@@ -1,7 +1,5 @@
 """What a server with a limit or a ban sees of whole nodes, and what they say meanwhile. In virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import re

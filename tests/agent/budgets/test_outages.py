@@ -1,7 +1,5 @@
 """Recovery after a third-party outage."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from types import SimpleNamespace

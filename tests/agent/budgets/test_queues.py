@@ -1,7 +1,5 @@
 """When a gate lets a handle connect or send a request: the rules of `Limiter` and of its queues, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from itertools import count, pairwise

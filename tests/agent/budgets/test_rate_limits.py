@@ -1,7 +1,5 @@
 """The rules of `RateLimits`, in their order: who waits after a rate-limit response, and for how long."""
 
-from __future__ import annotations
-
 from itertools import count
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """`ReconnectSpread`: mass reconnects are spread over a few seconds, and all others are immediate."""
 
-from __future__ import annotations
-
 import random
 
 from pydrm.agent.budgets.reconnect_spread import SPREAD_S, ReconnectSpread

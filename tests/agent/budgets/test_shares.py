@@ -3,8 +3,6 @@
 share.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.agent.budgets.shares import Shares, TokenBucket

@@ -1,7 +1,5 @@
 """A rate limit stops one customer, unless it turns out to apply to the whole host."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

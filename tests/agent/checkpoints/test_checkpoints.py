@@ -1,7 +1,5 @@
 """Checkpoints, from a handler to the next holder."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

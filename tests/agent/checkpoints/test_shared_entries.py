@@ -1,7 +1,5 @@
 """A checkpoint that is nearly due shares the log entry of another command. These tests need whole nodes."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A node's watermark: one record for everything that is due, committed to the log and passed to the next holder."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -1,7 +1,5 @@
 """`DueDeliveries`: when a delivery is due by the local clock, and which ones trigger a notification."""
 
-from __future__ import annotations
-
 from pydrm.agent.events.due import DueDeliveries
 from pydrm.core.state.event_store_changes import DeliveryChanged, DeliveryDropped, SubscriptionEnded
 from pydrm.core.state.records.events import Delivery, Event

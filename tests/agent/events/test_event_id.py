@@ -1,7 +1,5 @@
 """`event_id` derives an event's id from the values that identify it at its origin."""
 
-from __future__ import annotations
-
 import datetime
 from typing import Any
 from uuid import UUID

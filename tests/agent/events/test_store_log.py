@@ -1,7 +1,5 @@
 """A source warns once when it removes webhooks that have undelivered events."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

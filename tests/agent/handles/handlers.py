@@ -1,7 +1,5 @@
 """Scripted handlers, and clusters of agents that run them."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Exceptions of the application reach an error tracker once, and without secrets."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

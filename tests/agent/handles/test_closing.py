@@ -1,7 +1,5 @@
 """What a handle still does in each phase of its close."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

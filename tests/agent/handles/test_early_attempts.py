@@ -1,7 +1,5 @@
 """Requests for an early attempt are merged, spaced, and never dropped."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 

@@ -2,8 +2,6 @@
 Resources that one node, or every node, cannot open.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from pydrm.agent.handles.failure import FailedAttempt

@@ -1,7 +1,5 @@
 """When a handle runs its handler: requested delays, early attempts, an expired lease, and kinds that a node lacks."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

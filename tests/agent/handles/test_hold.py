@@ -1,7 +1,5 @@
 """A handler's view of one assignment."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """The app's hooks at the start and end of a hold, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Reporting of tasks and threads that a handler leaves running."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import subprocess

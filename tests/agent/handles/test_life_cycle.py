@@ -1,7 +1,5 @@
 """Every cell of the handle's table of phases."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

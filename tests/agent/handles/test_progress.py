@@ -1,7 +1,5 @@
 """The answers of `Progress`, and the rule that only `Attempts` and `RunningWork` change their own attributes."""
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 

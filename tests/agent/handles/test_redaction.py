@@ -1,7 +1,5 @@
 """Secrets in the log records of a failing callback."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Definitions can only reference secrets that the node's configuration allows."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

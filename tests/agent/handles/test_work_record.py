@@ -1,7 +1,5 @@
 """The verdict that follows from work and failed attempts."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.agent.handles.work_record import MESSAGE_FAILURE_S, WorkRecord

@@ -1,7 +1,5 @@
 """A `SelfCheck` whose test decides where each resource is, and whether it works there."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

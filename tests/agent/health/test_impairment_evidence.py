@@ -1,7 +1,5 @@
 """Which failures make a node report itself as impaired, and when it rejoins rebalancing instead."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

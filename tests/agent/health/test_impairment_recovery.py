@@ -1,7 +1,5 @@
 """When an impaired node starts a trial, with which resource, and when it has recovered."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Long-failing resources, and detecting whether the node is at fault."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

@@ -1,7 +1,5 @@
 """Slow callbacks, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -1,7 +1,5 @@
 """Resources with the same `apart` that failures have brought together. In virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """`Exits`: which leases the leader ends after an exit notice."""
 
-from __future__ import annotations
-
 from pydrm.agent.leader.exits import Exits
 from pydrm.core.commands.nodes import Expire
 from pydrm.engine.participant import join_nonce

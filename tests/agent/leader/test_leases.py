@@ -4,8 +4,6 @@
 All leases here last 2 s, so a new leader waits 0.5 s.
 """
 
-from __future__ import annotations
-
 import math
 
 from pydrm.agent.leader.leases import LeaseWatch

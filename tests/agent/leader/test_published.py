@@ -1,7 +1,5 @@
 """`PublishedWatch`: when an id is older than the window, by this node's own clock."""
 
-from __future__ import annotations
-
 from pydrm.agent.leader.published import PUBLISHED_WINDOW_S, PublishedWatch
 from pydrm.core.commands.event_store import ForgetPublished
 from pydrm.core.state.event_store_changes import IdRemembered

@@ -1,7 +1,5 @@
 """`RebalanceWatch`: when the leader starts rebalancing."""
 
-from __future__ import annotations
-
 from pydrm.agent.leader.rebalancing import RebalanceWatch
 from pydrm.core.commands.nodes import Cordon, Even, Trust, Uncordon
 from pydrm.core.commands.request import Command

@@ -1,7 +1,5 @@
 """`TimerQueue` finds due entries among very many."""
 
-from __future__ import annotations
-
 import random
 
 from pydrm.agent.leader.timers import TimerQueue

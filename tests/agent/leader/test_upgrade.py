@@ -1,7 +1,5 @@
 """`UpgradeWait`: when the protocol is raised. All nodes read one state, and time passes when a test says so."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """`EarlyClose`: handlers that wait for a renewal. tests/scenarios/simulation covers the closing."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """`Fence`: handles are registered before they open, and their sockets can be shut down from any thread."""
 
-from __future__ import annotations
-
 import gc
 import os
 import socket

@@ -1,7 +1,5 @@
 """The lease rule, case by case and in random runs. Times are in virtual seconds; the lease is 2 s, its margin 0.3 s."""
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections import deque

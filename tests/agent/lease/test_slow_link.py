@@ -1,7 +1,5 @@
 """When a node on a slow link gives up its lease. The lease is 2 s, and a renewal may take 1.3 s."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.agent.lease.lease import Lease, LeaseRenewer

@@ -1,7 +1,5 @@
 """`discard_unsent` when descriptors are closed or exhausted. tests/handlers/net covers the usual case."""
 
-from __future__ import annotations
-
 import socket
 import sys
 from collections.abc import Iterator

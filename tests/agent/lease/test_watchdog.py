@@ -1,7 +1,5 @@
 """`Watchdog`: what is fenced at lease expiry, and when the process exits. Uses a fake clock."""
 
-from __future__ import annotations
-
 import gc
 import socket
 import threading

@@ -1,7 +1,5 @@
 """The limits on concurrent opens, against model servers in virtual time."""
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections import Counter, OrderedDict

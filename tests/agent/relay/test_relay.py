@@ -1,7 +1,5 @@
 """Handlers that ask for another connection, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """`SendSlots`: silent resources leave room for the others."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.agent.relay.relay import DATA_BYTES_MAX

@@ -1,7 +1,5 @@
 """A rejection becomes `ClusterRefused` only if it proves that the request changed nothing."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.agent.reports.rejection import error_of

@@ -1,7 +1,5 @@
 """The pacing of failure reports and give-ups, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

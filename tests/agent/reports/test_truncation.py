@@ -1,7 +1,5 @@
 """Truncation of error and third-party text before it is written to the log."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.agent.reports.truncation import Errors, message_of, shown

@@ -1,7 +1,5 @@
 """`pydrm check` and `pydrm apply`: using a configuration without starting a node."""
 
-from __future__ import annotations
-
 import json
 import sys
 from itertools import count

@@ -1,7 +1,5 @@
 """`pydrm budgets`, against the admin API of a fake manager."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

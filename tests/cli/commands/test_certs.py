@@ -1,7 +1,5 @@
 """`pydrm certs`: makes files that nodes can use, and does not overwrite them by accident."""
 
-from __future__ import annotations
-
 import json
 import stat
 import sys

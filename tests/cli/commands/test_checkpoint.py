@@ -1,7 +1,5 @@
 """`pydrm checkpoint` and `pydrm resume` against a real node, whose websocket resumes from a cursor."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """`pydrm settings` and `pydrm upgrade`."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

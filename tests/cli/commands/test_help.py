@@ -1,7 +1,5 @@
 """`pydrm completion`, in a real bash."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

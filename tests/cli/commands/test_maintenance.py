@@ -1,7 +1,5 @@
 """The maintenance commands, against a fake node that records its requests."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

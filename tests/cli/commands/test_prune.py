@@ -1,7 +1,5 @@
 """`pydrm apply --prune` on a real node that has resources in its own configuration."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """`pydrm recover`: its output and exit codes. tests/engine/disk/test_recovery.py tests the recovery itself."""
 
-from __future__ import annotations
-
 import json
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`pydrm snapshot`: shows good snapshots, damaged ones, and those with a wrong digest."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

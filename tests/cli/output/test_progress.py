@@ -1,7 +1,5 @@
 """The progress bar appears only on a terminal and is cleared afterwards."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """Commands with which nodes report capabilities, and resources require them."""
 
-from __future__ import annotations
-
 from pydrm.core.codec import definition_of
 from pydrm.core.commands.nodes import Describe
 from pydrm.core.commands.resources import AddResources

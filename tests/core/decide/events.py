@@ -1,7 +1,5 @@
 """Commands that publish events, and claim and settle their deliveries."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from pydrm.core.commands.event_store import Claim, ClaimDeliveries, Publish, SettleDeliveries, Settlement, Verdict

@@ -1,7 +1,5 @@
 """The history entry of a cluster that its replicas have formed or recovered."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from pydrm.core.commands.settings import NoteFounding, RaiseProtocol

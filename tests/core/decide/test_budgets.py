@@ -1,7 +1,5 @@
 """Budgets: granting and returning permits and sessions."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Placement when nodes report differing capabilities and capacities."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import ItemsView, Iterator, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """An edited budget applies once the nodes agree on it, unless the budget was changed at run time."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

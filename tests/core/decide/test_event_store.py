@@ -1,7 +1,5 @@
 """The event store: which subscriptions get an event, which node may deliver it, and what happens if that node dies."""
 
-from __future__ import annotations
-
 import gc
 import time
 

@@ -1,7 +1,5 @@
 """When the event store is full, only the lagging receiver loses deliveries."""
 
-from __future__ import annotations
-
 import random
 
 import msgspec

@@ -4,8 +4,6 @@ Nodes of two versions with one log: their states are equal, and a node stops at 
 The newer version has a new command, `Pause`, and a new field in an old one; both came with protocol 2.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """Recovery from one replica's state: EndRecovery accepted, rejected and repeated, and no assignment before it."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

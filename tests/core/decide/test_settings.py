@@ -1,7 +1,5 @@
 """AddVoter, RemoveVoter, ConfirmLog and RaiseProtocol: accepted, rejected and repeated."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Pauses and quarantines, which leave a resource temporarily unassigned."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.core.commands.handles import Blame, Failure, GiveUp, HandleReport, Report

@@ -1,7 +1,5 @@
 """The estimated age of a number is close to its true age and never above it, even if individual clocks are wrong."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import pytest

@@ -1,7 +1,5 @@
 """Each step is bounded. `Place` continues the work, with the same final result as an unbounded step."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.core.commands.handles import HandleRef, Release

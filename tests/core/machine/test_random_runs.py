@@ -5,8 +5,6 @@ After each step the invariants are checked, and no resource is held twice (unles
 the end the faults stop, and every resource must be held once with the load balanced.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

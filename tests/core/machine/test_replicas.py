@@ -5,8 +5,6 @@ They may have another hash seed, and they may have started from a snapshot: no d
 a set, on the order in which records came into a table, or on anything that is not in a record.
 """
 
-from __future__ import annotations
-
 import os
 import pickle
 import subprocess

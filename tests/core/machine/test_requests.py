@@ -1,7 +1,5 @@
 """Request ids: a command takes effect once, however often and however late it is delivered."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.core.commands.handles import HandleRef, Release

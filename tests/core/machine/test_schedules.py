@@ -4,8 +4,6 @@ Event orderings that broke other systems or would break pydrm's guarantees.
 Each test gives the order in which the log applies the commands. The order in which they were proposed does not matter.
 """
 
-from __future__ import annotations
-
 from pydrm.core.commands.handles import HandleRef, Release
 from pydrm.core.commands.nodes import Expire
 from pydrm.core.commands.request import RequestId

@@ -1,7 +1,5 @@
 """Decisions are the same whichever characters a node's Python knows."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.core.commands.event_store import Publish

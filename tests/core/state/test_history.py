@@ -1,7 +1,5 @@
 """The history: what has happened to each resource, and why."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

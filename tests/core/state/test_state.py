@@ -1,7 +1,5 @@
 """`State`: the digest, concurrent reads and other guarantees."""
 
-from __future__ import annotations
-
 from itertools import permutations
 
 import pytest

@@ -1,7 +1,5 @@
 """A queue yields assignments in order of their numbers after any insertions and removals."""
 
-from __future__ import annotations
-
 import threading
 from random import Random
 

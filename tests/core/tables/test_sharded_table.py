@@ -1,7 +1,5 @@
 """Tables with up to a million rows: equivalent to `Table`, and not tracked by the GC."""
 
-from __future__ import annotations
-
 import gc
 import threading
 from random import Random

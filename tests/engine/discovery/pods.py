@@ -1,7 +1,5 @@
 """Builders of pods, and of what they reply during discovery."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Where a replica listens and probes, given the resolver's answers. Nothing is sent."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from types import SimpleNamespace

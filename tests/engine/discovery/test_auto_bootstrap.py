@@ -4,8 +4,6 @@
 tests/scenarios/simulation covers clusters.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

@@ -1,7 +1,5 @@
 """Probe rounds on which `init` and `recover` must create nothing, and a restarted replica must not return."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 

@@ -1,7 +1,5 @@
 """`Discovery` of one replica, with a fake transport and resolver. tests/scenarios/simulation covers whole clusters."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket

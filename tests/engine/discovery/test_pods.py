@@ -1,7 +1,5 @@
 """The decision whether replicas may create a cluster by themselves. tests/scenarios/simulation covers the timing."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 import pytest

@@ -1,7 +1,5 @@
 """Identical replicas share one certificate, which named nodes neither use nor accept."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """`VoteKeeper` of one replica, with a fake Raft and transport. tests/scenarios/simulation covers whole clusters."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from unittest.mock import MagicMock
 

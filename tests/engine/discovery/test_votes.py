@@ -1,7 +1,5 @@
 """Which vote moves next. The leader is always `a`."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

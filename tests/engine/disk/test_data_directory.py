@@ -1,7 +1,5 @@
 """`DataDirectory`: a returning voter keeps its identity or is rejected."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

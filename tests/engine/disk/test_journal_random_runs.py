@@ -4,8 +4,6 @@
 The journal is compared with a simple model.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`LocalDisk`: durable writes and exclusive directory locks."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

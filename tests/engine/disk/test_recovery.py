@@ -1,7 +1,5 @@
 """`recover` on a data directory. A node never starts on a partly recovered one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import count
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Which name a replica gets from its directory, and what happens to files that it cannot use."""
 
-from __future__ import annotations
-
 import secrets
 from pathlib import Path
 from random import Random

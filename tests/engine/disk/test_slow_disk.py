@@ -1,7 +1,5 @@
 """How a leader learns which voters have fast disks."""
 
-from __future__ import annotations
-
 from pydrm.engine.disk.slow_disk import FollowerLatency
 
 

@@ -1,7 +1,5 @@
 """A node keeps writing its log and snapshots when the process has no file descriptor left."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`Channel`: two in-memory TLS endpoints, certificate validation and non-TLS input."""
 
-from __future__ import annotations
-
 import contextlib
 import ssl
 from datetime import timedelta

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from pydrm.engine.links.delays import Delays
 from pydrm.engine.links.frames import Ping
 

@@ -1,7 +1,5 @@
 """Dialling a name that has several addresses, in each order, and the reasons that remain if none of them works."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

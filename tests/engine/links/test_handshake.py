@@ -1,7 +1,5 @@
 """The handshake: peer admission and cluster forming, as functions of the nodes' Hellos."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

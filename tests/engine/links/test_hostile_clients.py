@@ -6,8 +6,6 @@ unchanged, no link may have been lost, and something must have been committed. A
 election, so an attack counts as repelled if any of several attempts passes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

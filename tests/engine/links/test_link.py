@@ -1,7 +1,5 @@
 """`Link`: framing of arbitrarily chunked, untrusted streams."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

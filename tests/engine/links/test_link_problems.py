@@ -1,7 +1,5 @@
 """`LinkProblems`: logged once, always shown in the status, and free of terminal control characters."""
 
-from __future__ import annotations
-
 import logging
 
 import pytest

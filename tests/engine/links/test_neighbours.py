@@ -1,7 +1,5 @@
 """Which addresses a node passes on, and which round trip counts."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """`PendingConnections`: limits on the number, lifetime and per-host rate of untrusted connections."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -4,8 +4,6 @@ RPC between nodes: routing, outcomes, and not delaying Raft messages.
 Messages are split into frames and reassembled safely, whatever a peer sends.
 """
 
-from __future__ import annotations
-
 import asyncio
 from itertools import combinations
 

@@ -1,7 +1,5 @@
 """`Transport` with TLS, and without it where it is required: admission, and what both sides log on rejection."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

@@ -1,7 +1,5 @@
 """RPC endpoints that are connected without sockets."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 

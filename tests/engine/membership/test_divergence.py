@@ -1,7 +1,5 @@
 """Which replica must stop when replicas diverge."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

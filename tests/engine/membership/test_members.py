@@ -1,7 +1,5 @@
 """`Members` and `RaftMember` on node a: which voter changes are proposed, and how the links follow the voter list."""
 
-from __future__ import annotations
-
 import random
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """`StaleDisks`: which Hellos show that a voter runs on an old copy of its data directory."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

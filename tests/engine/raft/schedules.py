@@ -1,7 +1,5 @@
 """Steps and schedules of replication. Each schedule runs with its guard, and without it as a planted fault."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Schedules with snapshots and voter changes. Each runs with its guard, and without it as a planted fault."""
 
-from __future__ import annotations
-
 from pydrm.engine.links.frames import SnapshotOffer
 from tests.engine.raft_world import World
 

@@ -1,7 +1,5 @@
 """A leader sends an entry while it still writes it, and counts it once it is on enough disks."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.engine.raft.acknowledgements import Acknowledgements

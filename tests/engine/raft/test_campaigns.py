@@ -1,7 +1,5 @@
 """When a voter starts an election: after its timeout and a pre-vote, or after the leader's process has exited."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.engine.links.frames import Append, PreVote, PreVoteResponse, RequestVote, Vote

@@ -1,7 +1,5 @@
 """Single steps between a leader and a peer that is behind: rejections, full links and snapshot messages."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.engine.links.frames import Append, NextIndex

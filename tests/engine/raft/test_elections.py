@@ -1,7 +1,5 @@
 """Pre-vote: when it is granted, and how many grants are needed."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.engine.links.frames import PreVote, PreVoteResponse

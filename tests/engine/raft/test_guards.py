@@ -4,8 +4,6 @@ Guards S1, S4 and S5, tested as pure functions of a message and the log.
 A log is written as its terms: `log(1, 1, 2)` has entries 1 and 2 of term 1 and entry 3 of term 2.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.engine.disk.journal import Entry

@@ -1,7 +1,5 @@
 """Messages and calls that reach `Raft` after their time has passed, and must have no effect."""
 
-from __future__ import annotations
-
 from pydrm.engine.disk.entries import REGULAR
 from pydrm.engine.links.frames import Forward, NextIndex, TimeoutNow
 from tests.engine.raft.schedules import deliver, last_index, led_by_a, tick

@@ -1,7 +1,5 @@
 """Which voter may get a TimeoutNow, when the leader pauses its appends, and when the target obeys."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.engine.links.frames import Append, RequestVote, TimeoutNow

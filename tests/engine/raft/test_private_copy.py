@@ -1,7 +1,5 @@
 """What happens if PySyncObj is missing, incomplete, or behaves differently than expected."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.engine.raft.messages import from_core

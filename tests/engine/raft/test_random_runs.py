@@ -4,8 +4,6 @@ Random runs of a Raft group: broken and stalled links, crashes that lose unsynce
 PYDRM_SEEDS sets the number or range of seeds: "500", or "1000-1200". A failure names its seed.
 """
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

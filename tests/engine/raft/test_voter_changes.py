@@ -1,7 +1,5 @@
 """Which voter changes a leader appends, and what a follower does between a change's commit and its effect."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.engine.disk.entries import NO_OP, REGULAR

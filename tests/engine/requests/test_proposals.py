@@ -1,7 +1,5 @@
 """`Proposals`: each caller gets one result, and a request is never duplicated. Times are in virtual seconds."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.core.codec import decode_entry, encode_command, encode_entry

@@ -1,7 +1,5 @@
 """How requests become log entries: priority, batching, and commands that need their own entry."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """Exit notices between real processes: they arrive when a process is gone, and never while it can still act."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -1,7 +1,5 @@
 """The descriptor table is grown in advance, as reported by the kernel."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -4,8 +4,6 @@
 `GilYield`: when, and for how long, the app's loop yields to the engine's thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import sys

@@ -4,8 +4,6 @@
 `Futures`: a result set on one thread arrives once on another, and no caller waits forever.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import threading

@@ -1,7 +1,5 @@
 """`Ticks`: a tick follows each wakeup and each scheduled deadline."""
 
-from __future__ import annotations
-
 import asyncio
 
 from pydrm.engine.runtime.ticks import Ticks

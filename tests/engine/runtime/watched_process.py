@@ -4,8 +4,6 @@ The watched process of test_exit_notices.py: `python watched_process.py HOST:POR
 It makes one offer, prints its key and then the outcome, and executes each line of its standard input.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ctypes  # noqa: F401 (for the lines that it executes, like the next ones)

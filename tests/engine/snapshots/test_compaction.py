@@ -1,7 +1,5 @@
 """`Journal` with several segments and snapshots: compaction loses nothing."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

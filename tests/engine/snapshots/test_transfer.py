@@ -1,7 +1,5 @@
 """An offer that arrives during a transfer. The disk is real, because the transfers share a file name."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import Executor, Future

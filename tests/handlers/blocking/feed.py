@@ -1,7 +1,5 @@
 """A websocket server with a short feed."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator
 from typing import Any

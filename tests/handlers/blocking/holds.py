@@ -1,7 +1,5 @@
 """Runs a plain `def` handler under a hold."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Callbacks and hooks that are plain functions, on a single node with real servers."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

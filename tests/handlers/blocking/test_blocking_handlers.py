@@ -1,7 +1,5 @@
 """Handlers that are plain functions, on a real handle without a cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import socket

@@ -1,7 +1,5 @@
 """Functions with a `yield`, under decorators that return their own generator class, as loguru's `catch` does."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Generator
 from functools import wraps
 

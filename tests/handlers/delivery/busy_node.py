@@ -1,7 +1,5 @@
 """A node whose callbacks block. They move the virtual clock instead of computing, so all counts are exact."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

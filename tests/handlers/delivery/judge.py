@@ -8,8 +8,6 @@ Each message is a new value for one of a few keys. The app first writes it to a 
 even a late call that fails overwrites a newer value.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

@@ -1,7 +1,5 @@
 """The app's functions that receive messages."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

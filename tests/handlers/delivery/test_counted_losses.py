@@ -1,7 +1,5 @@
 """A closed connection counts exactly its undelivered messages, wherever they were waiting."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

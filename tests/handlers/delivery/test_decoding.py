@@ -1,7 +1,5 @@
 """JSON as third parties send it."""
 
-from __future__ import annotations
-
 import gc
 import json
 import tracemalloc

@@ -1,7 +1,5 @@
 """Every kind that receives messages treats those that cannot be decoded in the same way."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """Which addresses are public, including those that embed another address."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.handlers.fields.address_guard import address_problem, network_of

@@ -1,7 +1,5 @@
 """Whitespace around a secret in a variable is kept, and the log names it."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.handlers.fields.secrets import read_reference

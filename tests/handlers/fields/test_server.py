@@ -1,7 +1,5 @@
 """Which values choose the server of a URL, and which would change it."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm import InvalidResource, Resource, ResourceManager

@@ -1,7 +1,5 @@
 """Durations and integers are stored in a form that every holder reads."""
 
-from __future__ import annotations
-
 from typing import get_args, get_type_hints
 
 import pytest

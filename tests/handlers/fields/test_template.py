@@ -1,7 +1,5 @@
 """Templates in definitions."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.core.state.records.resource import Resource

@@ -1,7 +1,5 @@
 """Properties of templates: values are inserted once and intact, and a bad template raises TemplateError."""
 
-from __future__ import annotations
-
 import json
 from urllib.parse import parse_qsl, unquote, urlsplit
 

@@ -1,7 +1,5 @@
 """Which names count as a typo of a kind's field, and which as the application's data."""
 
-from __future__ import annotations
-
 import asyncio
 import difflib
 import json

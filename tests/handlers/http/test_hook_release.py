@@ -1,7 +1,5 @@
 """A graceful release waits for a running hook, which may hold a refresh token that it has not saved yet."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

@@ -1,7 +1,5 @@
 """Hooks set the position from which a resource resumes, and learn why its last attempt failed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Properties of `next_link`, the parser of the Link header (RFC 8288)."""
 
-from __future__ import annotations
-
 from hypothesis import given, settings
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """What a connection buffers is bounded, and none of it is lost at a close. Real sockets, on both event loops."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gzip

@@ -1,7 +1,5 @@
 """The rules for redirects, and polls that follow them."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

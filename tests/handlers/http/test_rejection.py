@@ -1,7 +1,5 @@
 """The error that ends a run after a failed connection."""
 
-from __future__ import annotations
-
 from random import Random
 from types import SimpleNamespace
 

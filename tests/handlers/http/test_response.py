@@ -1,7 +1,5 @@
 """Compressed bodies in chunks of any size."""
 
-from __future__ import annotations
-
 import gzip
 import zlib
 

@@ -1,7 +1,5 @@
 """`Retry-After` (RFC 9110, section 10.2.3), and limits on what a server can request."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Requests that fall due together start a few at a time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from types import SimpleNamespace

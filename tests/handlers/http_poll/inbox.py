@@ -1,7 +1,5 @@
 """A poll kind whose callbacks keep their responses, and its resources."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable

@@ -4,8 +4,6 @@ Mocks with the documented paging rules of five APIs. Each serves the same growin
 Two items share each second, so a poll that resumes after a time instead of at it would skip some.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import NamedTuple
 from urllib.parse import parse_qsl, urlencode, urlsplit

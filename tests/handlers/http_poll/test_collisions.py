@@ -4,8 +4,6 @@ The rules that separate polls which collide at a rate limit.
 `tests/scenarios/rate_limits` has their effect on whole clusters.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

@@ -1,7 +1,5 @@
 """Large JSON is decoded in a turn, and a retry gets it as the earlier callbacks have left it."""
 
-from __future__ import annotations
-
 import asyncio
 import tracemalloc
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """A saved link leads to the definition's current server, which alone may get its credentials."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

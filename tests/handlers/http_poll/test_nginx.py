@@ -1,7 +1,5 @@
 """The http_poll kind against nginx: conditional requests for a file that changes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -1,7 +1,5 @@
 """Which combinations of `{checkpoint}` and the paging fields `add` accepts, and what a holder makes of stored ones."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm import InvalidResource, Resource, ResourceManager

@@ -1,7 +1,5 @@
 """Definitions of http_poll resources: each mistake is refused with its field named."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

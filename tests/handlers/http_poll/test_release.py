@@ -1,7 +1,5 @@
 """What a graceful release does with a running poll, and how a callback delays the next one."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -1,7 +1,5 @@
 """The http_stream kind against a small HTTP server whose responses each test sets."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """The parsers, compared with a literal transcription of the standard at any chunk boundary."""
 
-from __future__ import annotations
-
 import itertools
 import re
 import tracemalloc

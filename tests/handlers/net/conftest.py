@@ -1,7 +1,5 @@
 """Runs a scenario on each kind of event loop."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

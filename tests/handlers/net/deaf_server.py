@@ -1,7 +1,5 @@
 """A server that stops reading, so that data stays unsent."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import socket

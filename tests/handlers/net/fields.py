@@ -1,7 +1,5 @@
 """Reads the fields of a definition, as a kind does."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from pydrm import Resource

@@ -1,7 +1,5 @@
 """Connections can be aborted in any state."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 

@@ -1,7 +1,5 @@
 """The proxy that `proxy = "env"` chooses. No connection is made."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

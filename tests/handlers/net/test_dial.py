@@ -1,7 +1,5 @@
 """A name with several addresses, of which some do not answer or refuse."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """Versions of third-party libraries: the same results with each allowed one, and no silently skipped guard."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import sys

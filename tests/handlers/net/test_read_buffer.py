@@ -1,7 +1,5 @@
 """TLS connections share a read buffer, and never see each other's bytes."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

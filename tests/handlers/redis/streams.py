@@ -1,7 +1,5 @@
 """Holds a stream of a real Redis server, and keeps its entries."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """How far the reader of a real Redis stream is behind."""
 
-from __future__ import annotations
-
 import asyncio
 
 import attrs

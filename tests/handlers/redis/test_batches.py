@@ -1,7 +1,5 @@
 """A stream's callback with `batch=`, against a real redis-server."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """One channel's burst exceeds the output buffer of a real redis-server, which then closes that connection."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

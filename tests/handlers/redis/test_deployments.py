@@ -1,7 +1,5 @@
 """Both Redis kinds against real servers: with Sentinel, with TLS, with URL options, and when a definition changes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

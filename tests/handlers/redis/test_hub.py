@@ -1,7 +1,5 @@
 """The shared connection to a Redis server, when it is lost and when replies are malformed."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`RedisLink` against a real redis-server."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The read position in a stream, and detection of trimmed entries."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The redis_pubsub kind against a real redis-server."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable

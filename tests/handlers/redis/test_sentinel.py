@@ -1,7 +1,5 @@
 """Sentinel failovers in which the two servers' histories differ, and errors of the Sentinels."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

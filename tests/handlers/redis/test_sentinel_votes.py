@@ -1,7 +1,5 @@
 """The primary that several Sentinels name, in each order of their replies."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import permutations
 from typing import Any

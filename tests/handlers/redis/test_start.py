@@ -1,7 +1,5 @@
 """A `start` that lies beyond the end of its stream."""
 
-from __future__ import annotations
-
 import logging
 
 import attrs

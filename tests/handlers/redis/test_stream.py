@@ -1,7 +1,5 @@
 """The redis_stream kind against a real redis-server."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import shutil

@@ -1,7 +1,5 @@
 """Entries that a real redis-server removes while their stream is being read."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 

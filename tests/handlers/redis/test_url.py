@@ -1,7 +1,5 @@
 """Redis URLs: their options, their Sentinels, and the warnings about what is ignored."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A customer's webhook, and a receiver for its test events."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """A node with webhooks, and queries about their deliveries."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

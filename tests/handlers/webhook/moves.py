@@ -1,7 +1,5 @@
 """A cluster in which a webhook can move."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

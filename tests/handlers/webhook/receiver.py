@@ -1,7 +1,5 @@
 """`Receiver`: an HTTP server that records the requests, and answers as a test sets it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from types import TracebackType

@@ -1,7 +1,5 @@
 """`on_attempt` hooks: what they are told, and that they never affect a delivery."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import socket

@@ -1,7 +1,5 @@
 """Deliveries are requests of the group that a webhook's field `budget` names."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

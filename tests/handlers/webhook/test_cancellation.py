@@ -1,7 +1,5 @@
 """A delivery that is cancelled while its webhook is held is not lost. In virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """When a receiver is back, its waiting events follow at once. In virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """What a webhook would lose if it sent a first attempt without a claim, or collected its results; see decision 0016."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm import Resource

@@ -1,7 +1,5 @@
 """How many requests a receiver gets at a time, and what they cost, in a simulated cluster."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """What follows a webhook's failed attempt: for its event, and for the whole webhook."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import attrs

@@ -1,7 +1,5 @@
 """Webhooks that change nodes on purpose, in a simulated cluster."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm import Elsewhere, Reconnect, Temporary

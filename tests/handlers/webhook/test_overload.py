@@ -1,7 +1,5 @@
 """A gateway sends 502 and 504 both for an overloaded receiver and for a bad event. In virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """When a failing receiver is logged, and the limits on those warnings."""
 
-from __future__ import annotations
-
 import logging
 import re
 from types import SimpleNamespace

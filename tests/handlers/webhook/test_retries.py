@@ -1,7 +1,5 @@
 """Retries of a webhook: its own schedule, rotated secrets, redirects, and discarding what has failed."""
 
-from __future__ import annotations
-
 import pytest
 from aiohttp import web
 

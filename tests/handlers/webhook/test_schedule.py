@@ -1,7 +1,5 @@
 """When a delivery is tried again, and what a receiver may ask for."""
 
-from __future__ import annotations
-
 from pydrm.handlers.webhook.schedule import delay_s
 
 

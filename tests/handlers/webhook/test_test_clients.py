@@ -1,7 +1,5 @@
 """A test event from another node, from `Client` and from the command line."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from datetime import UTC, datetime, timedelta

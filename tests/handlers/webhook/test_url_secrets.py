@@ -1,7 +1,5 @@
 """Secrets in the URL of a webhook are only filled in with `url_secrets`, and never bypass the address guard."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

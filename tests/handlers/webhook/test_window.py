@@ -1,7 +1,5 @@
 """A receiver with few workers gets fewer requests at a time, and no other receiver does."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """The words for a webhook's failures. An unknown result is stored in those of earlier releases."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

@@ -1,7 +1,5 @@
 """A websocket kind whose callback keeps its messages, and a server for it."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any

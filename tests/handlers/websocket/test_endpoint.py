@@ -1,7 +1,5 @@
 """The fields of a websocket resource, checked and filled in."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A cluster whose resources record what they are asked to send."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -1,7 +1,5 @@
 """After `remove` and `add`, the former holder may still be closing. Calls act on the new definition."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

@@ -1,7 +1,5 @@
 """`drm.applied`, on a real node: what `pydrm apply` has added belongs to a source, until the app adds it too."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """`drm.budgets`, on a real node."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

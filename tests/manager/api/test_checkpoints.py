@@ -1,7 +1,5 @@
 """`set_checkpoint`: the values that each kind accepts, and the messages that follow."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 

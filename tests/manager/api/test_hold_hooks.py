@@ -1,7 +1,5 @@
 """`on_assigned` and `on_released`, between real nodes on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

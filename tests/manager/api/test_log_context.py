@@ -1,7 +1,5 @@
 """`pydrm.log_context` in each place where the application's code runs."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

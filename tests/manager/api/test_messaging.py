@@ -1,7 +1,5 @@
 """`drm.send`, between real nodes on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 from decimal import Decimal
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The reason for a `reconnect` reaches the history, although the next report follows at once."""
 
-from __future__ import annotations
-
 import asyncio
 
 from aiohttp import web

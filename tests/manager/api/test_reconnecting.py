@@ -1,7 +1,5 @@
 """`drm.reconnect`, between real nodes on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The result of a handler's sender, as `Delivered.reply`."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

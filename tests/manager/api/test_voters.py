@@ -1,7 +1,5 @@
 """`drm.voters`, on simulated clusters."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Edited budgets in simulated clusters: deploys, canaries, changes at run time, and upgrades."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.core.decide import protocol

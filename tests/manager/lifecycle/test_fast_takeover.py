@@ -1,7 +1,5 @@
 """Which nodes send exit notices, and what their sockets do when the process dies."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

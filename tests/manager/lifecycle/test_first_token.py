@@ -1,7 +1,5 @@
 """The setting `first_token`, from its validation to the tokens of a new cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

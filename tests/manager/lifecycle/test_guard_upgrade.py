@@ -1,7 +1,5 @@
 """A resource with `address_guard` enters the cluster only once no older node can hold it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """The pod list client, against a fake API server. tests/scenarios/kubernetes uses the real one."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """When the last node stops, no next holder waits for its `on_released` hooks, or sends its waiting events."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

@@ -1,7 +1,5 @@
 """A new cluster's calls wait for its protocol, and its events for the webhooks that are about to be loaded."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Three nodes in one process, over loopback: joining, handing over, leaving."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable

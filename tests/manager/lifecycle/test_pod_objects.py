@@ -1,7 +1,5 @@
 """Which pods of a namespace may run a replica, judging by their specifications."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Adding the configured resources while the node starts and stops."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

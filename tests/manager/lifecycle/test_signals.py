@@ -2,8 +2,6 @@
 What a signal does to a process that has a node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import multiprocessing

@@ -1,7 +1,5 @@
 """Relative paths refer to the working directory in which the node first started."""
 
-from __future__ import annotations
-
 import asyncio
 
 from pydrm import Client, Resource, ResourceManager

@@ -1,7 +1,5 @@
 """Reports a resource's condition, as its holder would."""
 
-from __future__ import annotations
-
 from pydrm.core.commands.handles import HandleReport, Report
 from pydrm.core.state.records.assignments import Condition
 from tests.core.build import Cluster

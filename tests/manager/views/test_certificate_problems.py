@@ -1,7 +1,5 @@
 """An expiring certificate in the status, the metrics and the probes."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

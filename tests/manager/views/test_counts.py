@@ -1,7 +1,5 @@
 """The counts in the status and the metrics come from the index, and equal those of a full scan."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections import Counter

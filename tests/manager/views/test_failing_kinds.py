@@ -1,7 +1,5 @@
 """Every built-in kind says since when it has been failing, and where."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """A query raises Unavailable instead of answering from a copy of the state that may be outdated."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 

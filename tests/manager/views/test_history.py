@@ -1,7 +1,5 @@
 """Readable explanations of a resource's history, and of why it is not open."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A failing resource shows its last error while it moves, and while its next holder tries."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from contextvars import copy_context

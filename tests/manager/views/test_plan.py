@@ -1,7 +1,5 @@
 """Stop plans: what a node would hand over, whether stopping is safe, and what remains on a drained node."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import Counter

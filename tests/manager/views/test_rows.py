@@ -1,7 +1,5 @@
 """The state as plain values."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """What `pydrm status` says when resources cannot be where they should be."""
 
-from __future__ import annotations
-
 from pydrm.manager.views.status import unmet_constraints
 from tests.core.build import numbered
 from tests.core.decide.capabilities import add, describe

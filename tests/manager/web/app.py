@@ -1,7 +1,5 @@
 """The manager of a web app."""
 
-from __future__ import annotations
-
 import asyncio
 
 from pydrm import Hold, Resource, ResourceManager

@@ -1,7 +1,5 @@
 """A web worker without the node never reports metrics of its own, which would say that there is no quorum."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

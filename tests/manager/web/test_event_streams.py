@@ -1,7 +1,5 @@
 """`drm.lifespan` beside sse-starlette, which inspects the signal handlers."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

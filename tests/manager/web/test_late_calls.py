@@ -1,7 +1,5 @@
 """Calls after SIGTERM on a single node, alone or shared by web workers. The simulation covers larger clusters."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

@@ -2,8 +2,6 @@
 `drm.lifespan`: a node that lives as long as a web server.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

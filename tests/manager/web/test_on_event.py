@@ -1,7 +1,5 @@
 """FastAPI skips an app's `on_event` handlers if it has a lifespan. The check for that reads its private attributes."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 
 import pytest

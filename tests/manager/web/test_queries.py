@@ -1,7 +1,5 @@
 """Queries in a web worker never report a resource as missing because the node is out of reach."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from pathlib import Path

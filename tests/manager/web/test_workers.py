@@ -1,7 +1,5 @@
 """The directory and socket that a server's web workers share."""
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import itertools

@@ -6,8 +6,6 @@ present until its removal is requested. An acknowledged removal must stay absent
 twice. A request without a response has an unknown outcome.
 """
 
-from __future__ import annotations
-
 import random
 import threading
 from collections.abc import Collection, Iterator, Mapping, Sequence

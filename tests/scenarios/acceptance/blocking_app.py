@@ -1,7 +1,5 @@
 """The application of test_blocking.py: the blocking handler from docs/wrap-an-sdk.md, and two variants of it."""
 
-from __future__ import annotations
-
 import os
 
 from websockets.sync.client import connect

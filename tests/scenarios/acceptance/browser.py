@@ -1,7 +1,5 @@
 """Fixtures for the admin page in Debian's Chromium."""
 
-from __future__ import annotations
-
 import importlib
 from collections.abc import Iterator
 from typing import Any

@@ -5,8 +5,6 @@ Each line is a single write, so killed processes leave complete lines. The file 
 PYDRM_ variable would be read as a node setting.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time

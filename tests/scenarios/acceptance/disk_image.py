@@ -5,8 +5,6 @@ It models a disk with a reliable write cache: data that the kernel has not writt
 writes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import subprocess

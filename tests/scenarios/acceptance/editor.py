@@ -1,7 +1,5 @@
 """`Editor`: a minimal Debug Adapter Protocol client that stands in for the debugger of VS Code and similar editors."""
 
-from __future__ import annotations
-
 import json
 import socket
 from types import TracebackType

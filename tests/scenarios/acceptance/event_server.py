@@ -1,7 +1,5 @@
 """A server of numbered events, one every 5 ms, that resumes after Last-Event-ID. Usage: event_server.py PORT"""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

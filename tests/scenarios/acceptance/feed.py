@@ -4,8 +4,6 @@
 It logs who was connected under which token, and the messages it received.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

@@ -5,8 +5,6 @@ Each message is a JSON line in FEED_DIARY/NODE.jsonl with time, resource, token 
 survives an immediate kill.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time

@@ -4,8 +4,6 @@
 `template.py` is such a process.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

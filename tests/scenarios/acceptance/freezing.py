@@ -5,8 +5,6 @@ A SIGSTOP from outside may arrive between a lease check and the callback, which 
 After this freeze, every check is still to come, so a test can require that nothing at all runs under an old token.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -4,8 +4,6 @@
 It runs on threads of the test process, so its records survive when nodes are killed.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import Counter

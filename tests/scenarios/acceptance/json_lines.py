@@ -1,7 +1,5 @@
 """`JsonLines` reads the output of the nodes' callbacks while it is being written."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

@@ -4,8 +4,6 @@ A DNS server for one name, with a cache like that of a cluster's DNS, and a stub
 The system's resolver cannot be pointed at another port, so the nodes replace `socket.getaddrinfo` for this name.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 import threading

@@ -10,8 +10,6 @@ ORDINARY_LOOP=uvloop selects uvloop. With ORDINARY_LOG=unread, nothing reads the
 ORDINARY_DEBUGGER=PORT, node b can be debugged, and SIGUSR1 takes the main thread to a breakpoint instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -4,8 +4,6 @@ The app of the nodes that poll `Providers`. It appends each page's items to the 
 A page is a single write, so it survives an immediate kill. The last release runs this app too.
 """
 
-from __future__ import annotations
-
 import json
 import os
 

@@ -1,7 +1,5 @@
 """A custom source for test_sources.py: it reads a file and records which node fetched it."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Mapping

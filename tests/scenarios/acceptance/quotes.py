@@ -4,8 +4,6 @@
 It runs on a thread of the test process, so its records survive when nodes are killed or frozen.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

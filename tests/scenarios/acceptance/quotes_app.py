@@ -5,8 +5,6 @@ Each change is a JSON line in a single write, so it survives an immediate kill. 
 because a PYDRM_ variable would be read as a node setting.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time

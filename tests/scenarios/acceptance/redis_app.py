@@ -4,8 +4,6 @@ The app of test_redis.py: logs each delivered message to one file, one write per
 The file is named by REDIS_DIARY, because a PYDRM_ variable would be read as a node setting.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time

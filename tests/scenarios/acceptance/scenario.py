@@ -6,8 +6,6 @@ parallel on slow machines, so none asserts absolute durations. They compare the 
 within one test. `benchmarks/failover.py` prints the durations beside their targets.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import math

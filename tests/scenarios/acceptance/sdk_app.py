@@ -5,8 +5,6 @@ Whatever they receive is appended to the file "received" in the directory SDK_DI
 until the file "unblock" appears there.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """The app of test_planned.py: a handler that keeps running when its resource is released."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -5,8 +5,6 @@ SIGUSR1 makes the thread close all descriptors, and SIGUSR2 makes it fork a chil
 "TIME TOKEN" in the file that the resource names.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -9,8 +9,6 @@ pydrm`: it exits on its own, and its signals reach no other process.
 `forks.py` is the client.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

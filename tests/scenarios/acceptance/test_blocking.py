@@ -1,7 +1,5 @@
 """Plain `def` handlers in real processes: the blocking client of websockets, and threads that never return."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """One customer's async code blocks the event loop of whichever node holds its resource."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Budgets of three real nodes, as counted by the third party."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A third party rate limits one of three real nodes, and its request log shows that all three back off."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Callable, Iterator, Sequence

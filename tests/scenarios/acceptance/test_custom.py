@@ -5,8 +5,6 @@ A publisher sends numbered messages to the broker and the database. The tests ch
 list of listeners.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

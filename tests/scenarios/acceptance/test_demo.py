@@ -1,7 +1,5 @@
 """`pydrm demo` without a terminal, and its cleanup."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

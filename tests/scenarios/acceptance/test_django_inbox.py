@@ -1,7 +1,5 @@
 """`examples/django_inbox`: its own tests, and its management command as a real process."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

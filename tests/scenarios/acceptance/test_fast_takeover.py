@@ -4,8 +4,6 @@
 Where a notice is expected, the lease is so long that only the notice can explain the takeover, and the log confirms it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

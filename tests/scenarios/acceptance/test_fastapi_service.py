@@ -1,7 +1,5 @@
 """The example of a whole service, driven as its users do."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

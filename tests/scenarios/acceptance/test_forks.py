@@ -1,7 +1,5 @@
 """The template processes that the other acceptance tests fork their nodes from."""
 
-from __future__ import annotations
-
 import os
 import signal
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A frozen process cannot close anything, and its fencing tokens are stale when it resumes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

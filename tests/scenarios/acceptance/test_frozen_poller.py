@@ -1,7 +1,5 @@
 """Pollers that are frozen with requests in flight, checked against the third party's log and the callbacks' output."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

@@ -1,7 +1,5 @@
 """A node with a full disk stops and reports why. It returns without data loss once there is space."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The history is the same on every node and complete for clients that follow it, whichever nodes die."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

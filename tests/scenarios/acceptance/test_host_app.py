@@ -1,7 +1,5 @@
 """Common app problems: a blocked loop, unread log output and a process pool. Nothing is held twice."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

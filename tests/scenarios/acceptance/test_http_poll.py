@@ -4,8 +4,6 @@ Polling while nodes are killed and hand over, checked against nginx's access log
 The interval is much longer than a failover, so a repeated poll would be visible.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Event streams from sse-starlette and from Node.js, both behind nginx, while nodes hand over and are killed."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

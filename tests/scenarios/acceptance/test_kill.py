@@ -1,7 +1,5 @@
 """kill -9 of one node, of a node that restarts immediately, and of all three."""
 
-from __future__ import annotations
-
 import threading
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Repeated kill -9 under load: one node, the leader, all three, and nodes that are still starting."""
 
-from __future__ import annotations
-
 import os
 import random
 import time

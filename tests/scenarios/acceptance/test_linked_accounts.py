@@ -3,8 +3,6 @@
 the webhook receivers and the database.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """Cordons, drains, plans and manual moves, as an operator uses them."""
 
-from __future__ import annotations
-
 import json
 import time
 from pathlib import Path

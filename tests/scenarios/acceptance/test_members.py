@@ -1,7 +1,5 @@
 """Voter changes and workers: the cluster keeps running, and each resource stays held once."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A node without quorum changes nothing, reports it, and holds nothing after its lease expires."""
 
-from __future__ import annotations
-
 import re
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The admin page of a node, in Debian's Chromium."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The admin page with tokens, behind a reverse proxy, and with a client certificate."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any

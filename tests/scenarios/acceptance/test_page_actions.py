@@ -1,7 +1,5 @@
 """The admin page's actions while the data changes, and while the node is slow or down."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm import Resource

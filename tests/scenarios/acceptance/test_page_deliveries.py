@@ -1,7 +1,5 @@
 """The undelivered events of webhooks on the admin page."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import attrs

@@ -1,7 +1,5 @@
 """Simultaneous power loss on every node under load: only the data on disk survives."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Two of three voters are lost with their disks, and the third recovers from its own data."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from pydrm.testing.processes.node import run_cli

@@ -4,8 +4,6 @@ Redis streams and channels while nodes are killed, hand over or are frozen, and 
 A writer publishes numbered messages to each. The app logs each message with its token.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import threading

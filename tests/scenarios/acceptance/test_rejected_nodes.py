@@ -1,7 +1,5 @@
 """Foreign nodes, and voters that lost their data, hold nothing and are told why."""
 
-from __future__ import annotations
-
 import os
 import socket
 import time

@@ -5,8 +5,6 @@ Each replica has a loopback address of its own. When all cached addresses are go
 cache; only the long form of these tests really does.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """Polls that resume, on three real nodes: killed between two pages, upgraded from the last release, and rolled back."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import threading

@@ -5,8 +5,6 @@ The Socket.IO and TCP servers record their connections, PostgreSQL lists its lis
 accepted must arrive.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """One node's links become slow and stay slow. The delay grows gradually, so that no heartbeat is missed."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ An HTTP source on three nodes, where the fetching node dies.
 nginx's log shows who fetched the list and when. The third party's connection log shows what is held.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

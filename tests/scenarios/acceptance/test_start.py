@@ -1,7 +1,5 @@
 """Three nodes that are started at the same instant."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.scenarios.acceptance.scenario import make_scenario

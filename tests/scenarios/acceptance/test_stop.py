@@ -1,7 +1,5 @@
 """SIGTERM: a node hands over before it exits, and takes back only its share."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Three nodes under TLS with certificates from the CLI, and the messages for rejected nodes."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

@@ -1,7 +1,5 @@
 """Upgrades of real processes: node by node from each release since 0.9.0, and after a full stop from an older one."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Nodes in web servers, judged by the third party."""
 
-from __future__ import annotations
-
 import re
 import socket
 import sys

@@ -1,7 +1,5 @@
 """Webhooks while their holders are killed, checked against the receiver's log."""
 
-from __future__ import annotations
-
 import json
 import threading
 import time

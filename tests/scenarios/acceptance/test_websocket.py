@@ -4,8 +4,6 @@ Websockets whose holders are killed and frozen.
 The tests check the third party's connection log and the callback output of all processes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

@@ -1,7 +1,5 @@
 """Several web workers of one server: one runs the node, and the others forward their calls to it."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

@@ -6,8 +6,6 @@ What the nodes of test_web.py run: a FastAPI app with a node, in a server.
 SERVER is uvicorn, gunicorn or aiohttp. `NodeProcess` appends the last two arguments.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

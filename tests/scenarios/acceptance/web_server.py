@@ -1,7 +1,5 @@
 """A real web server with several workers, which runs `workers_app`."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

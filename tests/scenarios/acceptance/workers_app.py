@@ -5,8 +5,6 @@ Each worker listens at WORKERS/PID, a Unix socket, for a line of JSON with a met
 arguments, and answers the result. FastAPI, which test_web.py has, is a Starlette that takes longer to import.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

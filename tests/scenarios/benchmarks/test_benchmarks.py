@@ -1,7 +1,5 @@
 """Every benchmark starts in the documented way. Their figures are only meaningful on an idle machine."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The application's hooks and callbacks, async and blocking. They record their calls, and fail on request."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

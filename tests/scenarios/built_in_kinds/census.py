@@ -5,8 +5,6 @@ It knows no container by name, so it also sees new ones, and those inside asynci
 references and characters, because a dict's size in bytes grows in steps, and a list may repeat one object.
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 import sys

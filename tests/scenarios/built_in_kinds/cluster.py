@@ -1,7 +1,5 @@
 """Real nodes and loopback servers on one event loop, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

@@ -1,7 +1,5 @@
 """A provider with a paged list of customers, each with an event stream, a polled feed and a webhook; and their app."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import defaultdict

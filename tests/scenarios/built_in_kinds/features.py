@@ -4,8 +4,6 @@ The features that `Link` doesn't use, each with a trouble that makes a node reme
 Each waits until its trouble has had its effect, because a census finds nothing in code that hasn't run.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import tempfile

@@ -1,7 +1,5 @@
 """One resource between its `Server` and its `App`: the faults that it meets, and what must be true afterwards."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -5,8 +5,6 @@ The server records what a connection has read, and the app what it has handled. 
 and logged for that resource.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import Counter, defaultdict

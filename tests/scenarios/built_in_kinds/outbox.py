@@ -1,7 +1,5 @@
 """The app's record of its acknowledged events, and the check that none of them has disappeared unnoticed."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 

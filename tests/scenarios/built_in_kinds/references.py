@@ -1,7 +1,5 @@
 """Searches the objects of a node for what it still remembers."""
 
-from __future__ import annotations
-
 import gc
 from collections import deque
 from types import BuiltinMethodType, FunctionType, ModuleType

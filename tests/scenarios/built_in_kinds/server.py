@@ -1,7 +1,5 @@
 """The third party of one resource. It has a growing list of numbered messages, and speaks the kind's protocol."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import Counter

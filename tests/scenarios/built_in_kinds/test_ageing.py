@@ -5,8 +5,6 @@ Each cycle does what a service does in the long run. One customer comes and goes
 stays, and fails and recovers; one never works. A node with a new name joins and leaves.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextvars import ContextVar, copy_context
 from functools import partial

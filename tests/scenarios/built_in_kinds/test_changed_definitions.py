@@ -4,8 +4,6 @@ A checkpoint belongs to the id, in every kind that has a position. A webhook's e
 `test_poll_cursors.py` has the rules that only polls have.
 """
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Polls with `{checkpoint}` or `next_page`. Judged by the items that arrive, and the requests that servers get."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import defaultdict

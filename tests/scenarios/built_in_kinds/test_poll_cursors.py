@@ -1,7 +1,5 @@
 """What a move or a change of the definition does to a poll's cursor. Judged by the requests that servers get."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

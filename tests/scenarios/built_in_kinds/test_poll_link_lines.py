@@ -1,7 +1,5 @@
 """A server that sends each link in a Link header of its own."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """When a poll is retried, on which node, and what its hook and callbacks are told. Judged by the server's record."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import pairwise
 

@@ -7,8 +7,6 @@ failed, unless that has raised `Permanent`.
 To run other seeds: `PYDRM_SEEDS=100-120 pytest tests/scenarios/built_in_kinds/test_random_errors.py -k long`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

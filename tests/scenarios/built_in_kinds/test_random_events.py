@@ -4,8 +4,6 @@ Webhooks on two nodes, with real sockets and disks, from a new cluster's first m
 To run other seeds: `PYDRM_SEEDS=100-120 pytest tests/scenarios/built_in_kinds/test_random_events.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -8,8 +8,6 @@ Faults can land on any `await`. The checks also look for repeated messages, over
 To run other seeds: `PYDRM_SEEDS=100-120 pytest tests/scenarios/built_in_kinds -k long`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from functools import partial

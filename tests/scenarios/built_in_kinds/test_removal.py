@@ -5,8 +5,6 @@ Each test removes or moves some of several resources that share a host and a bud
 the node must forget those that have left.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from functools import partial

@@ -5,8 +5,6 @@ Three nodes hold all cases in one run, which lasts through the backoff, the move
 own server, so that no other resource ends its wait.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from itertools import pairwise

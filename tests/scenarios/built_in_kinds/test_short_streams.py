@@ -1,7 +1,5 @@
 """Streams that end as soon as they have begun."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Budgets and cooldowns only limit the resources in their group."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Failing websockets at the limits `connections_per_node` and `sessions_per_day`."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Which lasting situations count as failing. All resources of a test run at once, each with its own server."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, defaultdict
 from functools import partial

@@ -1,7 +1,5 @@
 """What has happened to one resource, and the rules that it has broken."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """The bounded room for requests between nodes is returned, so it can be used more often than its size."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

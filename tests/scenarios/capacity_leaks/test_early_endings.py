@@ -1,7 +1,5 @@
 """An attempt that fails or is cancelled before it has a result returns its probe, its slot and its place in a queue."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from unittest import mock

@@ -1,7 +1,5 @@
 """A node's slots, threads and buffers are returned, so each can be used more often than its size."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

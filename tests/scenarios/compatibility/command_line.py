@@ -1,7 +1,5 @@
 """The CLI surface: the commands of `pydrm` and `python -m pydrm.testing...`, and their arguments."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import MappingProxyType

@@ -4,8 +4,6 @@ The private names used to collect the released API.
 This is the only file here to update when something private is renamed; `surface.json` contains no private names.
 """
 
-from __future__ import annotations
-
 import sys
 from importlib import import_module
 from typing import Any

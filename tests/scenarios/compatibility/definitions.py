@@ -4,8 +4,6 @@ Resources of every kind with every field, and their exact stored definitions.
 If a definition changed in an upgrade, every node that adds its resources again would close and reopen all of them.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

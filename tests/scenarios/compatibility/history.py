@@ -1,7 +1,5 @@
 """Earlier releases of pydrm, taken from the git history."""
 
-from __future__ import annotations
-
 import subprocess
 import tarfile
 from io import BytesIO

@@ -9,8 +9,6 @@ Run it in a checkout of that release, then add the release to `RELEASES`. It wri
     stored/RELEASE.log.xz    a random log under the release's protocol, with the digest after each entry
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import lzma

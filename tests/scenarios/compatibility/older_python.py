@@ -5,8 +5,6 @@ Its `base64` ignored surplus padding. To store the node again, copy this module 
 checkout of that release, adapt its imports to that folder, and run it there with that Python.
 """
 
-from __future__ import annotations
-
 import asyncio
 import tarfile
 import tempfile

@@ -5,8 +5,6 @@ Each fact is a path, such as `pydrm.ResourceManager.add(timeout=)`, and a short 
 every Python version, and do not include the private module that defines a name.
 """
 
-from __future__ import annotations
-
 import ast
 import importlib
 import importlib.util

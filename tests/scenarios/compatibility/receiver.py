@@ -1,7 +1,5 @@
 """`Receiver`: a webhook receiver on loopback that gives every event the same response and records it."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from typing import Self

@@ -5,8 +5,6 @@ To store it again, copy this module beside `stored_cluster.py` in a checkout of 
 folder, and run it there.
 """
 
-from __future__ import annotations
-
 import asyncio
 import tarfile
 import tempfile

@@ -1,7 +1,5 @@
 """The surface of a running node: admin API routes, response fields and method results."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import re

@@ -1,7 +1,5 @@
 """The configuration surface: each setting's name in the file and the environment, its parsed value and its default."""
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 

@@ -8,8 +8,6 @@ Every listed fact must stay true: `test_surface.py` compares the list with the c
 It adds only documented Python names, and changes no fact. Edit or delete one by hand, together with its upgrade step.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

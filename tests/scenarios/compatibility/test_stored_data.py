@@ -4,8 +4,6 @@ This version opens what each release stored: three data directories, as that rel
 `make_stored_data.py` says how they were made, `stored_cluster.py` what is in them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

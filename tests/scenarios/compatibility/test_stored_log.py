@@ -5,8 +5,6 @@ This version decides like each release while that release's protocol is active, 
 had after it. A node whose digest differs stops.
 """
 
-from __future__ import annotations
-
 import lzma
 
 import msgspec

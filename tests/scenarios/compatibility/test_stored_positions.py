@@ -4,8 +4,6 @@ This version reads the poll positions of every release. Those that can run besid
 The stored clusters have no such position, since their poll never connects. So each release's own code runs here.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

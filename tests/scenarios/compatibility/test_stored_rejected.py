@@ -1,7 +1,5 @@
 """A cluster opens whole, even if it has definitions that `add` rejects. `rejected_definitions.py` lists them."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import tarfile

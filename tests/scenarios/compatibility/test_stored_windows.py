@@ -4,8 +4,6 @@ This version reads the webhook checkpoints of every release. Those that can run 
 Releases up to 0.9.2 don't know its key "window". Each release runs a node here, and delivers to a real receiver.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

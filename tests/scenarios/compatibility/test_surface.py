@@ -1,7 +1,5 @@
 """The released API stays compatible. `surface.json` lists it, and `surface.py` explains how to extend it."""
 
-from __future__ import annotations
-
 import json
 import pkgutil
 import sys

@@ -4,8 +4,6 @@ Every Python version computes the same state from the same log. `unicode_log.py`
 Don't mark this as `pure` or `slow`, because each version's tox environment must run it.
 """
 
-from __future__ import annotations
-
 import lzma
 
 import msgspec

@@ -12,8 +12,6 @@ The log avoids two known exceptions, which wait for protocol 10 (see docs/decisi
   snapshot removes it. Here, every sweep takes one step.
 """
 
-from __future__ import annotations
-
 import lzma
 from enum import Enum
 from itertools import count

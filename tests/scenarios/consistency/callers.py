@@ -4,8 +4,6 @@ The app that runs on each simulated node: it makes random calls on a few shared 
 The ids in use change as time passes, which keeps the checker's search for each resource small.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import defaultdict

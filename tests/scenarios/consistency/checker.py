@@ -11,8 +11,6 @@ The search is that of Wing and Gong, with the cache of Lowe ("Testing for linear
 independent, so each is searched on its own.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Iterator

@@ -13,8 +13,6 @@ The known exception: with `overlap`, the target of a move may connect and then d
 holder keeps its lower token. A new token would need the gap that `overlap` exists to prevent; see decision 0025.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ Random faults for a history. They overlap, and mostly hit the leader.
 The simulator's own schedules aren't used, because they depend on its judges.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 

@@ -4,8 +4,6 @@ What the callers and handlers of one run saw. It imports nothing from pydrm.
 Times are seconds on one true clock that all processes share, which only a simulation has.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from dataclasses import dataclass, field

@@ -20,8 +20,6 @@ It doesn't reach:
 - The agent's own code around `reconcile`, such as its tasks, batches and retries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Planted faults for the histories and the model, beside those of the simulator. Each breaks one rule by a patch."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.agent.leader import leases

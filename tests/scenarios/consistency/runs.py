@@ -5,8 +5,6 @@ The simulator only supplies hosts, a network and disks; its judges are off. So a
 real sockets. Nor does it have `overlap`, identical replicas or `recover`, which waive some of the checker's rules.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Sequence
 from random import Random
 from typing import Any, NamedTuple

@@ -5,8 +5,6 @@ It follows the docstrings of `ResourceManager`, with two allowances. Both apply 
 resource is still closing it. Reads show whether it is, so a history can't claim an allowance outside that window.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from tests.scenarios.consistency.history import Call, Reading

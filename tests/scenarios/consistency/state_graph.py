@@ -4,8 +4,6 @@ The replicated states of one resource that the model has reached, and the real `
 States, commands and views are numbered, so that the model's many worlds are small and quick to compare.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The checker, on small histories that are written out. Calls follow each other unless their times are given."""
 
-from __future__ import annotations
-
 import ast
 import math
 import sys

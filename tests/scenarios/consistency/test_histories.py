@@ -4,8 +4,6 @@ Concurrent calls on all nodes, under faults, keep the rules of `checker`.
 PYDRM_SIMULATION=long runs more seeds, and PYDRM_SEEDS selects others, such as "100-200".
 """
 
-from __future__ import annotations
-
 import re
 
 import pytest

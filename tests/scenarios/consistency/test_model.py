@@ -4,8 +4,6 @@ Every interleaving of a few calls and faults keeps the rules of `exploration`. `
 PYDRM_SIMULATION=long adds the larger bounds, which take minutes.
 """
 
-from __future__ import annotations
-
 import os
 
 import pytest

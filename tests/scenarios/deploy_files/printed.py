@@ -4,8 +4,6 @@ The commands that users copy from the headers in examples/deploy and from the ma
 PYDRM_EXAMPLES names another checkout to take them from, which shows whether a test finds a fault of an earlier release.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import re

@@ -4,8 +4,6 @@ Reads the files in examples/deploy as systemd, Compose and Kubernetes do: which 
 Each reader returns the services with a node, each as a `Service`.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial

@@ -4,8 +4,6 @@ Quick checks for faults that only a real engine has shown.
 tests/scenarios/platforms/test_compose.py runs the files.
 """
 
-from __future__ import annotations
-
 import subprocess
 import tomllib
 from urllib.parse import urlsplit

@@ -1,7 +1,5 @@
 """What linters miss in examples/deploy. `tox -e manifests` runs those for Dockerfiles, Compose and Kubernetes."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -4,8 +4,6 @@ Quick checks for faults that only show in real pods.
 tests/scenarios/platforms/test_kubernetes.py runs the manifests.
 """
 
-from __future__ import annotations
-
 import re
 import tomllib
 from pathlib import Path

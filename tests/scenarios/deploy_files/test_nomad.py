@@ -1,7 +1,5 @@
 """The Nomad job agrees with the settings in it. No test runs Nomad."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

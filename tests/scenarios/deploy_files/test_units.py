@@ -4,8 +4,6 @@ The commands in the units' headers, without systemd.
 tests/scenarios/platforms/test_systemd.py runs them on real machines.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The commands that the headers in examples/deploy/systemd print."""
 
-from __future__ import annotations
-
 import re
 
 from tests.scenarios.deploy_files.printed import DEPLOY, header_commands

@@ -1,7 +1,5 @@
 """Reads the code blocks of the README and of the pages below docs."""
 
-from __future__ import annotations
-
 import ast
 import contextlib
 import re

@@ -1,7 +1,5 @@
 """Finds the callbacks and handlers that the README and the manual print, and runs each without the rest of its page."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterable, Iterator

@@ -8,8 +8,6 @@ Each handler and source that a block registers gets a resource, and has to open 
 loopback; connecting elsewhere, and looking up names, is an error.
 """
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import contextlib

@@ -1,7 +1,5 @@
 """Runs a printed recipe on a node, against a local websocket server."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import AsyncIterator

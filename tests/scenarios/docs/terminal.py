@@ -5,8 +5,6 @@ Files are written under the names shown above their blocks. Commands run in orde
 background. Every port on the page is replaced by a free one.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """The callbacks of docs/batches.md, called with the fixtures."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """The code in the README and on the pages below docs is run."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

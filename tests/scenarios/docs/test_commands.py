@@ -1,7 +1,5 @@
 """Runs the beginner pages command by command, and checks that every documented command exists."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import json

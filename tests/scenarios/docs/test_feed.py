@@ -1,7 +1,5 @@
 """The recipes that keep a cursor, at APIs that interrupt a backlog or can't continue it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -4,8 +4,6 @@ The recipe "A cursor from `next_request`" finishes its backlog, or is shown as f
 It runs as printed, for each kind of API with each fault, on three voters with sockets, in virtual time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Runs the code of the how-to guides that need more than a node: a web framework, several clusters or a server."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

@@ -1,7 +1,5 @@
 """The code of the how-to pages does what they say, against real servers on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

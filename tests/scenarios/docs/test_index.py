@@ -1,7 +1,5 @@
 """docs/index.md leads to every page, both in the repository and on the built site."""
 
-from __future__ import annotations
-
 import re
 
 from tests.scenarios.docs.pages import ROOT

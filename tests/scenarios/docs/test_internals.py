@@ -1,7 +1,5 @@
 """The pages for maintainers name files, classes and planted faults that exist."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

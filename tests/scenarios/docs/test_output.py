@@ -1,7 +1,5 @@
 """The manual shows what the commands print. `python -m tests.scenarios.docs.transcripts` updates it."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

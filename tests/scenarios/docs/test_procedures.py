@@ -1,7 +1,5 @@
 """Runs the manual's commands for voters, backups and certificates against real nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

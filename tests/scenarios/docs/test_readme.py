@@ -1,7 +1,5 @@
 """The README's programs and commands, as printed."""
 
-from __future__ import annotations
-
 import ast
 import json
 import re

@@ -1,7 +1,5 @@
 """The recipe for log lines and spans in docs/recipes.md."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Any

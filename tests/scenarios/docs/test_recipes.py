@@ -1,7 +1,5 @@
 """The code of docs/recipes.md, against servers on loopback."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import json

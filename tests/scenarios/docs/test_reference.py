@@ -1,7 +1,5 @@
 """The API reference lists names one by one, so a new name could be forgotten. The site's build checks its links."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

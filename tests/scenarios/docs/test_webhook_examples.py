@@ -1,7 +1,5 @@
 """The examples that publish events, judged by what the receiver gets."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import contextlib

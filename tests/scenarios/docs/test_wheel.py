@@ -1,7 +1,5 @@
 """The wheel's data files, which do not depend on the Python version."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import zipfile

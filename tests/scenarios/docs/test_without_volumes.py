@@ -1,7 +1,5 @@
 """The commands of "Deploy identical replicas" form a cluster of real processes, and recover it."""
 
-from __future__ import annotations
-
 import json
 import time
 from pathlib import Path

@@ -7,8 +7,6 @@ Produces the output of the `console` blocks in the manual. To update the pages a
 in virtual time, so their output doesn't depend on the machine's load. `SCENARIOS` prepares the cluster for each page.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import http.client

@@ -1,7 +1,5 @@
 """examples/cluster.py, used as its output suggests, and the index of the examples."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

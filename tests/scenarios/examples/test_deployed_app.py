@@ -1,7 +1,5 @@
 """The app that the examples deploy, as a single node. tests/scenarios/platforms runs it on each platform."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Each single-file example runs in virtual time against a server that fails, hangs and recovers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import importlib

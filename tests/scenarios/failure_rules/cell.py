@@ -4,8 +4,6 @@ One cell of the matrix: a cluster in virtual time, the resource "r1", its server
 The resource starts on node a, and only there does the code misbehave. Node a also holds a healthy neighbour.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -3,8 +3,6 @@ The columns of the matrix. Each is an experiment that reduces what happens in a 
 says which words are right.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

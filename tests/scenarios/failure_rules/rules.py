@@ -1,7 +1,5 @@
 """The exceptions to the rules of the columns. Each has a row of the same name in the table of docs/failures.md."""
 
-from __future__ import annotations
-
 from tests.scenarios.failure_rules.sites import AFTER, CONNECTED, MESSAGE, RELEASE
 
 STEERING = ("Temporary", "delay", "Permanent", "Elsewhere", "Reconnect")

@@ -4,8 +4,6 @@ The rows of the matrix: each place where the app's code runs, and each built-in 
 To cover a new kind, add it to `ThirdParty` and to `SITES`. To cover a new hook, add a `Site`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from types import SimpleNamespace

@@ -9,8 +9,6 @@ What a team learns from its warnings alone, for every kind and source on three n
 All cases share one run, because idle nodes take most of its time. With PYDRM_SIMULATION=long, it lasts for an hour.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

@@ -8,8 +8,6 @@ The rules of docs/failures.md, checked for each site and form of the app's code 
 Select cells with `-k`, as in `pytest tests/scenarios/failure_rules -k "on_request and webhook and move"`.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

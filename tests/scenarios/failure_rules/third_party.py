@@ -1,7 +1,5 @@
 """The server of one resource. It speaks HTTP or enough of the Redis protocol, and fails or hangs on request."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -1,7 +1,5 @@
 """The third party of all customers. It speaks HTTP and enough of the Redis protocol, and records what it sees."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

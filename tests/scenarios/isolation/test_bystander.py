@@ -4,8 +4,6 @@ One customer's trouble reaches no other customer: theirs keep their connections,
 Virtual time doesn't show blocking. `test_real_time.py` checks that, and `benchmarks/bystander.py` measures it.
 """
 
-from __future__ import annotations
-
 import attrs
 import pytest
 

@@ -5,8 +5,6 @@ The checks count the troubled customer's callbacks instead of seconds, so that a
 sleep on the event loop needs a clock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

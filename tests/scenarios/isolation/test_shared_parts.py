@@ -1,7 +1,5 @@
 """One customer cannot use up a part of the node that all share. One node in virtual time, so these tests are quick."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

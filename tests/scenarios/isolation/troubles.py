@@ -1,7 +1,5 @@
 """What can go wrong for one customer. A new trouble is one row of `TROUBLES`."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

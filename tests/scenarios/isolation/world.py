@@ -1,7 +1,5 @@
 """Three nodes with default settings, in virtual time: healthy resources of every kind beside one troubled customer."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

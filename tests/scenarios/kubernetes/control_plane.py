@@ -1,7 +1,5 @@
 """The real API server, controllers, scheduler and CoreDNS, at `HOST` in a network namespace without a route out."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

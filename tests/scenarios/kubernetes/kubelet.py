@@ -7,8 +7,6 @@ HTTP probes, a preStop sleep, the grace period, and restarts with backoff or for
 updates of volumes, resource limits and NetworkPolicy.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import http.client

@@ -5,8 +5,6 @@ Everything runs in anonymous network namespaces without a route out. The control
 that routes between the pods. Machine N has the pod addresses 10.88.N.0/24. Services have no cluster IPs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -7,8 +7,6 @@ between pods, or would take too long there.
 The tests share one installation, and each leaves it healthy. The lab changes its resources and `lease_ttl`.
 """
 
-from __future__ import annotations
-
 import compileall
 import json
 import os

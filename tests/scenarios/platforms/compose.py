@@ -1,7 +1,5 @@
 """A Compose example in a copy of the repository, as a user has it."""
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 import shutil

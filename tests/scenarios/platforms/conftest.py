@@ -1,7 +1,5 @@
 """The tests of a file share an engine, so `--dist loadgroup` must give them to one process."""
 
-from __future__ import annotations
-
 import pytest
 
 

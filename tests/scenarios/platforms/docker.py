@@ -6,8 +6,6 @@ machine. Its network has no route out, and its name server knows no names. Its p
 and so do its images and volumes, which are in memory.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """The websockets of a deployed example, as the third party's log shows them."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 import time

@@ -6,8 +6,6 @@ namespace routes between the machines, and reaches pods and Services. Machine N 
 are in 10.89.N.0/24. No NetworkPolicy is enforced.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

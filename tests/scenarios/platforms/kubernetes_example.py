@@ -1,7 +1,5 @@
 """The images of examples/deploy, and a manifest from there that is installed in a namespace of its own."""
 
-from __future__ import annotations
-
 import base64
 import collections
 import contextlib

@@ -6,8 +6,6 @@ Each machine is a systemd-nspawn container on an overlay of three layers: the pr
 namespace without a route out. Mounts exist only in a machine's own namespace, where /proc/sys and /sys are read-only.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex

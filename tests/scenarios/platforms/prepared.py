@@ -1,7 +1,5 @@
 """The programs and the root file system that `prepare.sh` makes, in the directory PYDRM_PLATFORMS_DIR."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """The commands of both Compose examples, as printed, on a real engine. The tests of an example share its containers."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import shlex

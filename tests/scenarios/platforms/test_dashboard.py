@@ -5,8 +5,6 @@ Grafana itself doesn't run. `Prometheus.series` sends each query as it would, an
 each series.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import math

@@ -4,8 +4,6 @@ The printed commands for both manifests in real pods, judged by the third party'
 The tests share a cluster and one installation of each manifest. Each test leaves its installation healthy.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json

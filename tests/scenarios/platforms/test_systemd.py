@@ -4,8 +4,6 @@ The units in examples/deploy/systemd on three machines, with the commands that t
 The tests of a unit share one cluster, and each ends with all nodes ready.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

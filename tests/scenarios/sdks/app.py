@@ -4,8 +4,6 @@ The application of test_wrappers.py: the five examples, pointed at the local ser
 Each node logs in with its name in the token, so the servers know whose session it is.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

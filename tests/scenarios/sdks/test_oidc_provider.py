@@ -5,8 +5,6 @@ It replaces the refresh token at each use, and revokes the grant if one is used 
 `npm install --prefix DIRECTORY oidc-provider@9 ws@8`, with PYDRM_NODE_MODULES=DIRECTORY/node_modules.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """The typed fields of docs/wrap-an-sdk.md."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -4,8 +4,6 @@ The wrappers in examples/sdks, with the real SDKs in real processes, judged by t
 Nodes a and b run all five, and c only votes. The tests share that cluster, because importing the SDKs takes seconds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator

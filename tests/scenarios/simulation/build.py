@@ -1,7 +1,5 @@
 """Common simulated clusters and queries about them."""
 
-from __future__ import annotations
-
 from pydrm import Resource
 from pydrm.testing.simulation import SimulatedCluster
 

@@ -1,7 +1,5 @@
 """A simulated cluster whose customers, and their third parties, fail independently of each other."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from enum import Enum, auto

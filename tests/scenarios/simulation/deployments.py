@@ -1,7 +1,5 @@
 """Simulated Deployments of identical replicas, which heal without a command."""
 
-from __future__ import annotations
-
 from pydrm import Resource
 from pydrm.testing.simulation.replicas import SimulatedReplicas
 from tests.scenarios.simulation.build import CLUSTERS

@@ -1,7 +1,5 @@
 """Simulated clusters with `fast_takeover`."""
 
-from __future__ import annotations
-
 from pydrm import Resource
 from pydrm.testing.simulation import SimulatedCluster
 from tests.scenarios.simulation.build import CLUSTERS

@@ -1,7 +1,5 @@
 """Runs a test's code on a simulated node, to see a fault as the node does."""
 
-from __future__ import annotations
-
 import asyncio
 
 

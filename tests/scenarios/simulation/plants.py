@@ -6,8 +6,6 @@ Planted faults: each function breaks one rule of pydrm by a patch.
 planted fault for every rule on which safety depends.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

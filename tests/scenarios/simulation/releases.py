@@ -5,8 +5,6 @@ The release is imported from the git history under another package name. It shar
 runs on this version's simulated hosts, network and third party.
 """
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import re

@@ -11,8 +11,6 @@ Seeded runs in which an operator's command meets a resource at a bad moment.
 that reason, and the load must even out afterwards.
 """
 
-from __future__ import annotations
-
 from random import Random
 
 from pydrm import ClusterRefused, Resource

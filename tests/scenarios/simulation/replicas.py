@@ -1,7 +1,5 @@
 """Simulated clusters of identical replicas, and queries about them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from pydrm import Resource

@@ -1,7 +1,5 @@
 """Queries about the resources of a simulated cluster."""
 
-from __future__ import annotations
-
 from pydrm.testing.simulation import SimulatedCluster
 
 

@@ -1,7 +1,5 @@
 """After an aborted move with `overlap`, the holder keeps a lower fencing token than its target used, and warns."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

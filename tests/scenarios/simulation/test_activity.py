@@ -1,7 +1,5 @@
 """`activity`, the cluster's health and the time of a failure in whole clusters, also while nodes fail."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The profile `backlogs` reaches the limits that it is meant to test. `tox -e simulation` runs its seeds."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

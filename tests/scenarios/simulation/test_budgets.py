@@ -4,8 +4,6 @@ Cluster-wide budgets under faults, as measured by the third party.
 Process freezes are excluded: a frozen process's connections stay open after its permits have ended.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

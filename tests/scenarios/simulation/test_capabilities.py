@@ -1,7 +1,5 @@
 """Nodes that lack what resources require, measured by the number of opens."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

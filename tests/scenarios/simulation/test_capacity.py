@@ -1,7 +1,5 @@
 """Connections that a third party counts by address, with a limit for each node."""
 
-from __future__ import annotations
-
 from pydrm import Resource
 from pydrm.manager.manager import ResourceManager
 from pydrm.testing.simulation import SimulatedCluster

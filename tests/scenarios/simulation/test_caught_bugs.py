@@ -1,7 +1,5 @@
 """A bug that pydrm survives fails a seed, but not the test of an app's handler."""
 
-from __future__ import annotations
-
 import gc
 
 import pytest

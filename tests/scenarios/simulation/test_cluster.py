@@ -1,7 +1,5 @@
 """Complete nodes on a virtual clock: the cost of one fault at a time. Virtual time allows tight bounds."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm import Resource

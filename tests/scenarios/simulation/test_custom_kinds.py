@@ -1,7 +1,5 @@
 """Senders, reconnectors and slow or failing handlers of custom kinds, on simulated nodes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

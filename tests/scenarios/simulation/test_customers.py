@@ -1,7 +1,5 @@
 """One customer's failures don't delay another, and don't impair a node. Judged by what the third parties see."""
 
-from __future__ import annotations
-
 from functools import partial
 from random import Random
 

@@ -1,7 +1,5 @@
 """An event that its receiver never accepts stays in the store, until a replay delivers it."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Deploys as seen by the third party: connections per resource, and time until the load is balanced."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import re

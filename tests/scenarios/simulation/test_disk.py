@@ -1,7 +1,5 @@
 """`SimDisk` leaves the same files after a crash as a real disk would."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 from random import Random

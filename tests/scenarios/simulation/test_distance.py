@@ -1,7 +1,5 @@
 """Voters that are far apart: the limit in docs/limits.md, and the warning beyond it."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

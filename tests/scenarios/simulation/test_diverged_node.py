@@ -1,7 +1,5 @@
 """Nodes whose states differ, and the remedies in "A node cannot trust its state" of docs/voters.md."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -4,8 +4,6 @@ Runs the simulations in docs/testing-your-handlers.md.
 tests/scenarios/docs/test_guides.py runs its other examples.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

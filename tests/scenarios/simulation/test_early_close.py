@@ -1,7 +1,5 @@
 """An unguarded handler is cancelled before its node's lease expires, so that it has time to close."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A task of pydrm that dies of an exception fails the run. The tasks and failures of an app do not."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 

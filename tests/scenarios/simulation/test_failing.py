@@ -1,7 +1,5 @@
 """Whether a customer's resources work, since when not, and whose fault it is."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """`fast_takeover` in simulated clusters. The profile "takeover" adds random faults."""
 
-from __future__ import annotations
-
 import logging
 from functools import partial
 from itertools import permutations

@@ -1,7 +1,5 @@
 """Each fault of a simulated cluster has its effect, as seen by code on a node, and ends when it should."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from itertools import permutations

@@ -1,7 +1,5 @@
 """Losses of messages that random runs rarely reach."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm import Resource

@@ -1,7 +1,5 @@
 """One node has file descriptors for a third of the resources, but not for half of them."""
 
-from __future__ import annotations
-
 import asyncio
 
 from pydrm import Resource, Temporary

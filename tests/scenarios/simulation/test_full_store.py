@@ -1,7 +1,5 @@
 """The state machine recognizes a defunct webhook from the pause and the checkpoint that its dispatcher writes."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm import Resource

@@ -1,7 +1,5 @@
 """Identical replicas with `pod_selector`. Where safety depends on a rule, the scenario also runs without that rule."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import attrs

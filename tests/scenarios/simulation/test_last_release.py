@@ -4,8 +4,6 @@ Edited configurations and recoveries beside nodes of 0.10.2, which knows neither
 `verify` compares the digests of all nodes at each index.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

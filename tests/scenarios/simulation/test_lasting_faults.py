@@ -1,7 +1,5 @@
 """A few runs that are judged while their fault lasts. `tox -e simulation-long` has hundreds; see `lasting.sweep`."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 

@@ -1,7 +1,5 @@
 """A node in a web server hands everything over at SIGTERM, but serves the calls of the requests that are running."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.core.state.records.nodes import NodeState

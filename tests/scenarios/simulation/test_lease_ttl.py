@@ -1,7 +1,5 @@
 """`lease_ttl`: its default, a change while the cluster works, and another value in a node's configuration."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -4,8 +4,6 @@ Polls and HTTP sources against a model server: once it behaves again, what pydrm
 `PYDRM_SEEDS=1000-1199` runs other seeds. Only single requests are replaced, so redirects use the real code.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections import Counter

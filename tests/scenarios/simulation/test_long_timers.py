@@ -1,7 +1,5 @@
 """Long timers end on time although every node restarts more often than they last."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

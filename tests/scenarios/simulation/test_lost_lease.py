@@ -1,7 +1,5 @@
 """What a node reports while it has quorum, but no lease."""
 
-from __future__ import annotations
-
 from tests.scenarios.simulation.build import TTL_S, holding, leader
 
 

@@ -1,7 +1,5 @@
 """Cordons, drains and manual moves on complete nodes under faults."""
 
-from __future__ import annotations
-
 from tests.scenarios.simulation.build import holding, loads
 
 

@@ -1,7 +1,5 @@
 """A resource's lifecycle in the logs, as an on-call operator reads it."""
 
-from __future__ import annotations
-
 import logging
 
 import pytest

@@ -1,7 +1,5 @@
 """The reasons for moves, summed over the metrics of all nodes, and the cost of a stop and a restart."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """The simulated network: what a stream does, and how it fails."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

@@ -1,7 +1,5 @@
 """A voter that is started from a backup of its disk: nothing that was acknowledged since then is lost."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm import Resource

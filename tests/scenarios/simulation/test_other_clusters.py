@@ -1,7 +1,5 @@
 """All voters restart with empty disks and form a new cluster, while a non-voting node of the former one survives."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm import Resource

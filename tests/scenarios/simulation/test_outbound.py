@@ -1,7 +1,5 @@
 """One node reaches its peers and nothing else. Judged by what the third party sees."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from itertools import pairwise
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Moves with `overlap`: what the judge allows, and when a holder without a connection releases the resource."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm import Resource

@@ -4,8 +4,6 @@ The guards against PySyncObj's defects, each with a scenario that fails without 
 The defects are numbered as in `pydrm.engine.raft.guards`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import attrs

@@ -1,7 +1,5 @@
 """Each fault of the simulated platform for identical replicas has its effect."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm import Resource

@@ -1,7 +1,5 @@
 """http_poll on simulated nodes under kills, freezes and moves, checked against the third party's request log."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

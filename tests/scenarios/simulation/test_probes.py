@@ -1,7 +1,5 @@
 """The probes of the last remaining node."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from pydrm.testing.simulation import SimulatedCluster

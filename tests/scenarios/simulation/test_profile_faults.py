@@ -1,7 +1,5 @@
 """Each fault that a profile names reaches the cluster. Many have preconditions, which might never be met."""
 
-from __future__ import annotations
-
 import re
 from contextlib import nullcontext
 

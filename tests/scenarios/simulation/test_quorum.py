@@ -1,7 +1,5 @@
 """What status, metrics and plans say about the quorum."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -5,8 +5,6 @@ A few random runs with all faults enabled, and checks that the simulator finds p
 `PYDRM_SEEDS=0-1999 pytest tests/scenarios/simulation`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import weakref

@@ -1,7 +1,5 @@
 """Permanent loss of quorum: the survivors continue as a new cluster, and nothing is held twice."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """`refresh` and the mass-deletion guard in whole clusters, while the source moves or its holder fails."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

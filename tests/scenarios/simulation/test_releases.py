@@ -5,8 +5,6 @@ Upgrades and rollbacks under random faults, with the real code of each release s
 PYDRM_SEEDS selects other seeds, such as "100-200".
 """
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.core.decide.protocol import PROTOCOL

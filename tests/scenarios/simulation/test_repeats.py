@@ -1,7 +1,5 @@
 """The judge's limit on the repeats of "at_least_once"."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

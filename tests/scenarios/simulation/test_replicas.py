@@ -4,8 +4,6 @@ Identical replicas in scripted scenarios. The profiles `rollouts` and `replicas`
 Each planted fault breaks one rule, and must make the scenario for that rule fail.
 """
 
-from __future__ import annotations
-
 import asyncio
 from itertools import permutations
 

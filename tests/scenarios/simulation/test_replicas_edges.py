@@ -1,7 +1,5 @@
 """Identical replicas where they meet other features, and operators' commands at unlucky moments."""
 
-from __future__ import annotations
-
 import logging
 
 import pytest

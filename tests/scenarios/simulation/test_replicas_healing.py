@@ -1,7 +1,5 @@
 """Identical replicas heal without a command. Each planted fault restores a rule of 0.2.0, and must be found."""
 
-from __future__ import annotations
-
 import logging
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Identical replicas keep their votes and their data through restarts, restored directories and stale DNS."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """An application that calls `reconnect` all the time, on a node that doesn't hold the resource."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from itertools import pairwise

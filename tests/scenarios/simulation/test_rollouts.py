@@ -1,7 +1,5 @@
 """A rollout of named voters: a ready voter means that the next one may stop."""
 
-from __future__ import annotations
-
 from pydrm.manager.views.status import health_of
 from pydrm.testing.simulation import SimulatedCluster
 from tests.scenarios.simulation.build import holding

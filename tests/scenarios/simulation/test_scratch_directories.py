@@ -1,7 +1,5 @@
 """Identical replicas with a `data_dir`, on machines that keep their disks. Nothing restarts them but the tests."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import Callable

@@ -4,8 +4,6 @@ A second process with a node's name may only end that node's lease early if it h
 Random runs have one process per node, so these scenarios find the planted faults instead.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm import Resource

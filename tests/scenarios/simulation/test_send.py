@@ -1,7 +1,5 @@
 """`drm.send` on simulated nodes under partitions and kills: every reported outcome is true."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterator

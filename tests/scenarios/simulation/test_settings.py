@@ -1,7 +1,5 @@
 """The settings of simulated nodes."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm import ConfigurationError, Resource, Temporary

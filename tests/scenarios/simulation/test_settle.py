@@ -1,7 +1,5 @@
 """`settle` waits for a node's assessment of itself and for a stop, but doesn't let them hide a fault."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """How fast disks must be: the figures in docs/limits.md, and the warning that comes before leases are lost."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm import Resource

@@ -1,7 +1,5 @@
 """Links that stay slow. Unlike the random runs, these tests check what is open while the fault lasts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """A follower's log or its own snapshot races with a snapshot from the leader."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Sources in complete clusters: exactly one node fetches, and the resources match the newest accepted list."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Planned moves leave one resource of an anti-affinity group open, as the third party sees it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

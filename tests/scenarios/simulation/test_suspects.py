@@ -1,7 +1,5 @@
 """A resource that crashes every node that holds it."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm import Hold, Resource, ResourceManager

@@ -1,7 +1,5 @@
 """The simulated third party: what it reports as a violation and what it tolerates."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Simulation runs are reproducible from their seed, and their trace records what happened."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

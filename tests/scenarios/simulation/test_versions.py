@@ -4,8 +4,6 @@ A rolling upgrade with two real versions of pydrm in one cluster; see `versions`
 In every run, `verify` continuously checks for equal digests at equal indexes, a single holder, and no lost writes.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from types import ModuleType, SimpleNamespace

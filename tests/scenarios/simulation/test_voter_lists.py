@@ -1,7 +1,5 @@
 """Links are judged by the newest list of voters that a node's log proves."""
 
-from __future__ import annotations
-
 import logging
 
 from pydrm.testing.simulation import SimulatedCluster

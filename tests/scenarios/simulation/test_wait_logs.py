@@ -1,7 +1,5 @@
 """An app that doesn't configure logging only shows warnings, so a wait that begins with one also ends with one."""
 
-from __future__ import annotations
-
 import logging
 
 import pytest

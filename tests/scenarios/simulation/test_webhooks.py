@@ -1,7 +1,5 @@
 """Webhooks with a crash at every delivery step: at-most-once never duplicates, and at-least-once never loses."""
 
-from __future__ import annotations
-
 import itertools
 import socket
 from typing import Any

@@ -15,8 +15,6 @@ The next version has one more wire format and one more protocol, which adds
 Its protocol becomes active some seconds after all nodes support it, instead of a day.
 """
 
-from __future__ import annotations
-
 import builtins
 import importlib
 import sys

@@ -1,7 +1,5 @@
 """What editors and type checkers see matches what runs. `mypy` itself checks right_uses.py and typos.py."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import pydoc

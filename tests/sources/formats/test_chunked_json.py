@@ -1,7 +1,5 @@
 """Long JSON is decoded piece by piece, with the same result."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

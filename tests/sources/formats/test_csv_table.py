@@ -1,7 +1,5 @@
 """Tables as spreadsheets and pandas save them."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

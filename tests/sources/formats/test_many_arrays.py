@@ -1,7 +1,5 @@
 """A document that consists of arrays is parsed like any other, but must not keep the GIL to its end."""
 
-from __future__ import annotations
-
 import json.decoder
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """`pydrm add` and file sources read the same formats, and reject a file that they could misread."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

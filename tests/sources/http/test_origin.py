@@ -1,7 +1,5 @@
 """The http source against Debian's nginx: its requests, and the changes that follow."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Formats, encodings and redirects of an HTTP source."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

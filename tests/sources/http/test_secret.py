@@ -1,7 +1,5 @@
 """References in the url, headers and body of a source, which are read on the holder for each fetch."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

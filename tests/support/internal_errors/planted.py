@@ -4,8 +4,6 @@ Tests whose assertions all hold, while pydrm fails inside. `test_check.py` runs 
 A bug is planted by calling one of pydrm's functions with None, so that no code of a test is in the traceback.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

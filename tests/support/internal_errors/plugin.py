@@ -5,8 +5,6 @@ A test that causes such an error on purpose needs the marker `plants_bug`. An er
 has ended fails the whole run under that test's name, and never the test that happens to be running.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import os

@@ -1,7 +1,5 @@
 """The check for internal errors fails the right tests."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -5,8 +5,6 @@ A bug that pydrm reports as its own always counts. An exception in a kind, task,
 it has passed through a test's or an app's code, because tests make that code fail all the time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

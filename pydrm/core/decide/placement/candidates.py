@@ -4,8 +4,6 @@ Determines which nodes are eligible to hold a resource.
 Placement, moves and quarantine all use this module, so a new constraint needs to be added in only one place.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from copy import copy

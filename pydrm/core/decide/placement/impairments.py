@@ -12,8 +12,6 @@ Such a node gives up its resources and then looks idle, so placement by load alo
 Since protocol 3.
 """
 
-from __future__ import annotations
-
 from pydrm.core.commands.nodes import Assess
 from pydrm.core.decide.decision import Decision, current, rejected
 from pydrm.core.decide.draft import Draft

@@ -5,8 +5,6 @@ A node with twice the capacity should have twice the load. So the least loaded n
 / capacity. By the same measure, no later move can improve on that choice: see `difference`.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Collection, Mapping
 

@@ -18,8 +18,6 @@ change of a new resource already has the holder that the stages would have chose
 Rule 6 applies since protocol 7. Before protocol 9, rule 1 ignores kinds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from heapq import merge
 from itertools import chain, islice

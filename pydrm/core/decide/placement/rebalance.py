@@ -25,8 +25,6 @@ Rule 5 and the exemption of sources apply since protocol 4, rule 6 since protoco
 rule 8 since protocol 10.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial

@@ -20,8 +20,6 @@ The state machine has no timers. The leader measures the delays (`agent.leader.r
 Since protocol 2. Under protocol 1, every join triggers rebalancing immediately.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from pydrm.core.commands.nodes import Even, Trust

@@ -5,8 +5,6 @@ The prediction uses the real placement code. On an idle cluster it lists the sam
 number for each node. Individual destinations may differ, because each is chosen when the resource is released.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from pydrm.core.decide.placement.candidates import Candidates

@@ -10,8 +10,6 @@ derived from the records too: handles are ordered by token and waiting assignmen
 This way, a replica restored from a snapshot makes the same decisions as one that replayed the log.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Mapping
 from heapq import merge

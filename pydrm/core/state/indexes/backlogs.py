@@ -5,8 +5,6 @@ Sizes within about 20% share a rank, so a large backlog rarely changes its place
 and the ids, never on the order of updates, so a replica that restored a snapshot makes the same choice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from zlib import crc32
 

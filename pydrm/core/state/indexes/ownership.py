@@ -5,8 +5,6 @@ A source's resources are ordered by revision, which comes from a single counter.
 restored from a snapshot therefore removes them in the same order as one that replayed the log.
 """
 
-from __future__ import annotations
-
 from pydrm.core.state.records.definitions import Record
 from pydrm.core.state.records.tables import RecordTable
 from pydrm.core.tables.queue import Queue

@@ -6,8 +6,6 @@ A topic is a sequence of dot-separated words. In a pattern, `*` matches one word
 the number of matches and the length of the topic, not on the number of subscriptions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from pydrm.text.escaping import invisible_in

@@ -1,7 +1,5 @@
 """`Assignment`: which node holds a resource, and `Holder`, that node under one fencing token."""
 
-from __future__ import annotations
-
 import enum
 
 import msgspec

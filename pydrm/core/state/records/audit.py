@@ -1,7 +1,5 @@
 """`AuditEntry`: the record of a forced release."""
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -1,7 +1,5 @@
 """`Budget`: the third-party limits of a resource group, and their current usage."""
 
-from __future__ import annotations
-
 import msgspec
 
 # As `Budget.connections`, this means unlimited: connections are only counted, to enforce a per-node limit.

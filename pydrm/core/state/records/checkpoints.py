@@ -1,7 +1,5 @@
 """`Checkpoint`, `KeptCheckpoint` and `Watermark`: progress that holders save for their successors."""
 
-from __future__ import annotations
-
 import msgspec
 
 from pydrm.core.state.records.assignments import AssignmentKey

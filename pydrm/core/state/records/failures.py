@@ -1,7 +1,5 @@
 """`Failing`: since when a resource has not worked, and `Fault`, where and how it last failed. Since protocol 5."""
 
-from __future__ import annotations
-
 import enum
 
 import msgspec

@@ -1,7 +1,5 @@
 """`Node`: the latest incarnation of a node, with its lease; and `Cordon`, which keeps new resources off a node."""
 
-from __future__ import annotations
-
 import enum
 
 import msgspec

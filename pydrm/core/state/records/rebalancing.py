@@ -2,8 +2,6 @@
 Records for rebalancing and fault isolation: `RebalanceState`, `Unstable`, `Suspect` and `Impairment`.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 

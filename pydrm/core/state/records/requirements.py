@@ -8,8 +8,6 @@ An application may already use these field names for its own purposes, so a `req
 is ignored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

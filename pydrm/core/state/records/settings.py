@@ -1,7 +1,5 @@
 """`Settings`: the values that all nodes must agree on; and `Voter`, a node that votes."""
 
-from __future__ import annotations
-
 import msgspec
 
 from pydrm.core.protocol_history import Since

@@ -1,7 +1,5 @@
 """The tables with a record for each resource. All but `KeptTable` are sharded, for up to a million records."""
 
-from __future__ import annotations
-
 from binascii import crc32
 
 from pydrm.core.state.records.assignments import Assignment, AssignmentKey

@@ -6,8 +6,6 @@ module connects it to an asyncio transport, following the guide "Integrate the S
 message bypass it; see `splitter`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import weakref

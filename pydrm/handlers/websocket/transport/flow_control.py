@@ -6,8 +6,6 @@ fragments never fill the queue, and uvloop reads 32 times before it runs anythin
 and its rest is held back while the queue is overfull, or until other tasks have run. Ordinary reads never wait.
 """
 
-from __future__ import annotations
-
 import asyncio
 from abc import abstractmethod
 from typing import cast

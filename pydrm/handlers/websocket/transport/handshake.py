@@ -6,8 +6,6 @@ omit the body length and leave the connection open. Others send informational re
 phrase, a policy header over 8 KiB, or bare LF line endings, which clients may accept (RFC 9112, section 2.2).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from functools import lru_cache

@@ -5,8 +5,6 @@ A connection raises the exceptions of `websockets`: ConnectionClosed if it is lo
 if the server rejects it. Network errors are OSErrors.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from pydrm.handlers.websocket.transport.text_pongs import TextPongs

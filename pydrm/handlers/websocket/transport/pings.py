@@ -10,8 +10,6 @@ receive them, and they do not reset `idle_timeout`. The connection answers most 
 `TextPings` answers the rest in order: fragmented pings, and those that arrive while the server is not reading.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Protocol

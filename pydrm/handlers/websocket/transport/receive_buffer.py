@@ -5,8 +5,6 @@ A server's pings queue up behind its messages. If it gets no pong during a burst
 burst on the next one, and so on. So a connection reads ahead beyond the `queue` limit, up to `AHEAD_BYTES_MAX`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Protocol
 

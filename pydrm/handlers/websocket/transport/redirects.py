@@ -5,8 +5,6 @@ Subprotocols and a login in the URL count as headers. What is sent once the conn
 body, because many servers expect the credentials there.
 """
 
-from __future__ import annotations
-
 import ssl
 
 import attrs

@@ -7,8 +7,6 @@ bit, and within `max_size`. All other bytes are passed on at once. So only `webs
 answers one, and it does so as early as without the splitter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 from pydrm.handlers.websocket.transport.receive_buffer import Payload

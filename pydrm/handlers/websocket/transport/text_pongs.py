@@ -1,7 +1,5 @@
 """`TextPongs`: the replies to a server's keepalive messages. `pings` describes the other keepalives."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 _HELD_MAX = 16

@@ -1,7 +1,5 @@
 """Reports of a holder's consecutive failures."""
 
-from __future__ import annotations
-
 from pydrm.core.commands.handles import HandleReport, Report
 from pydrm.core.state.records.assignments import Condition
 

@@ -1,7 +1,5 @@
 """Checkpoints: a holder saves them, and the next holder gets them."""
 
-from __future__ import annotations
-
 from pydrm.core.commands.handles import HandleRef, Release, Save, SaveCheckpoints
 from pydrm.core.commands.resources import RemoveResources
 from pydrm.core.state.records.checkpoints import CHECKPOINT_BYTES_MAX

@@ -1,7 +1,5 @@
 """Since when a resource has been failing."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.core.commands.handles import Failure, GiveUp, Streak

@@ -1,7 +1,5 @@
 """Release and Report commands: accepted, rejected and repeated."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Operators replace a checkpoint, or resume a failed resource, while a node holds it."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.core.commands.handles import HandleRef, HandleReport, Release, Report

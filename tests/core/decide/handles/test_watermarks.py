@@ -1,7 +1,5 @@
 """Watermarks: one record for all resources of a node, and which holders get it."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from pydrm.core.commands.handles import HandleRef, Release

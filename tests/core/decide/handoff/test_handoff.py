@@ -4,8 +4,6 @@ The handoff table, cell by cell, and the rules above it.
 Each row of CELLS is one case of one cell: the assignment before and after, compared as a whole.
 """
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

@@ -1,7 +1,5 @@
 """Overlap, where a resource asks for it: open at the new holder first, then close at the old one."""
 
-from __future__ import annotations
-
 from pydrm.core.commands.resources import Place
 from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.responses import Done

@@ -1,7 +1,5 @@
 """Cordoned and drained nodes: placement, retained resources and rebalancing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Nodes that have left: which ones are forgotten, by command or because there are too many."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Form, Join, Renew, Expire, Drain and Resign: accepted, rejected and repeated."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

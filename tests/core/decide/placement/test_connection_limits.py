@@ -1,7 +1,5 @@
 """Per-node connection limits: third parties such as exchanges count connections by address."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

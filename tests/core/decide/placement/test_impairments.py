@@ -1,7 +1,5 @@
 """A node that cannot open resources receives none that work elsewhere."""
 
-from __future__ import annotations
-
 from pydrm.core.commands.handles import Failure, GiveUp, HandleReport, Report
 from pydrm.core.commands.nodes import Assess, ForgetNode
 from pydrm.core.commands.resources import EndQuarantine

@@ -1,7 +1,5 @@
 """Placement of a resource that is suspected of crashing its holders."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

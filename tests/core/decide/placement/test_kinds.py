@@ -1,7 +1,5 @@
 """Ties in placement and rebalancing spread each kind over the nodes."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 

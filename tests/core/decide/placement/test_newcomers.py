@@ -1,7 +1,5 @@
 """A new resource is created with its holder, the same one that normal placement would choose."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

@@ -1,7 +1,5 @@
 """Rebalancing ends, even if the resources depend on which node holds one of them."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

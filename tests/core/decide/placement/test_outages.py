@@ -1,7 +1,5 @@
 """Resources that are passed around during an outage don't disturb the others."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

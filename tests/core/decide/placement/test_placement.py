@@ -1,7 +1,5 @@
 """Placement: least loaded node first, minimal moves, and no move without a cause."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Rebalancing after a deploy, after an outage and during a crash loop."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 

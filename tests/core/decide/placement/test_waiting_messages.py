@@ -1,7 +1,5 @@
 """Rebalancing skips a resource whose holder has messages that a move would lose."""
 
-from __future__ import annotations
-
 from pydrm.core.commands.handles import HandleReport, Report
 from pydrm.core.commands.resources import Move
 from pydrm.core.decide.placement.placement import unfinished

@@ -1,7 +1,5 @@
 """A source in the state machine, and the commands that it proposes."""
 
-from __future__ import annotations
-
 from pydrm.core.commands.handles import HandleRef
 from pydrm.core.commands.resources import AddResources
 from pydrm.core.state.records.definitions import Definition

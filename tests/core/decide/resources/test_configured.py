@@ -1,7 +1,5 @@
 """The cluster checks `apply_on_deploy` commands when it applies them, because their proposer's state may be stale."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """ForceRelease: an exception to "one holder", which nodes it excludes, and for how long."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.core.commands.resources import ForceRelease

@@ -1,7 +1,5 @@
 """The checkpoints of resources that a source has removed: when they are restored, and when they are discarded."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.core.codec import encode_command

@@ -1,7 +1,5 @@
 """Manual moves to a chosen node."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.core.commands.nodes import Cordon

@@ -1,7 +1,5 @@
 """Commands for a resource that was removed and added again, while its former holder is still closing it."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.core.commands.resources import Move, PauseResources, ResumeResources, SetCheckpoint

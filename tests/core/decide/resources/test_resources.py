@@ -1,7 +1,5 @@
 """AddResources and RemoveResources: accepted, rejected, repeated, and during a handoff."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Resources owned by sources: ownership, who may change them, and removal with the source."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

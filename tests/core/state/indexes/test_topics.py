@@ -1,7 +1,5 @@
 """Topic patterns, and the index compared with a linear scan."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

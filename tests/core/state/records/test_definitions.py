@@ -1,7 +1,5 @@
 """Records: a newer version reads records without its new fields, and an older version reads records with them."""
 
-from __future__ import annotations
-
 import gc
 
 import msgspec

@@ -1,7 +1,5 @@
 """A resource's requirements are derived from its definition, whichever version wrote it."""
 
-from __future__ import annotations
-
 import pytest
 
 from pydrm.core.codec import definition_of

@@ -1,7 +1,5 @@
 """One connection, whose server is a socket that the test reads and writes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

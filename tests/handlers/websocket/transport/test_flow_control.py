@@ -1,7 +1,5 @@
 """Whatever a server sends, a connection takes little memory, lets other tasks run, and delivers every message."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

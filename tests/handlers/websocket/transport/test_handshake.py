@@ -1,7 +1,5 @@
 """Handshake requests and responses."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

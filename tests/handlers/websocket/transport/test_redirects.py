@@ -1,7 +1,5 @@
 """Redirects of the opening handshake."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -1,7 +1,5 @@
 """Generated frames, whose messages and whose cause of the close are known."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from itertools import pairwise

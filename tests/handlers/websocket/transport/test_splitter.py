@@ -1,7 +1,5 @@
 """After each read, a connection has the same messages, replies and close code as the plain parser of `websockets`."""
 
-from __future__ import annotations
-
 import asyncio
 import tracemalloc
 from itertools import pairwise

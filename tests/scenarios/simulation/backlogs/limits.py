@@ -4,8 +4,6 @@ Shrinks the limits of the engine and of the simulated machines, so that a megaby
 Sizes and bandwidths shrink by the same factor, so every transfer takes as long as a real one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from unittest import mock

@@ -13,8 +13,6 @@ Besides the simulator's usual invariants, no link may be closed for a full write
 The profile is not in `PROFILES`, because it patches the engine and is of no use for testing a handler.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Runs seeds of the profile `backlogs`, and prints their violations."""
 
-from __future__ import annotations
-
 import argparse
 import logging
 import multiprocessing

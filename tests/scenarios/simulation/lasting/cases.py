@@ -1,7 +1,5 @@
 """Derives a cluster and a lasting fault from a seed."""
 
-from __future__ import annotations
-
 from random import Random
 
 import attrs

@@ -12,8 +12,6 @@ Faults that stay on some nodes until the run ends them.
     flapping   The links are cut and restored in turn.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from itertools import permutations
 from random import Random

@@ -10,8 +10,6 @@ Runs one case, and judges it by the third party's record while the fault lasts.
                  at least, every node has a lease and everything is open, without any repair.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 from collections.abc import Callable, Sequence

@@ -5,8 +5,6 @@ Fails for a violation that no documented limit explains, or if too little is ope
 to compare releases, so --against compares the averages of each fault.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import multiprocessing
