@@ -8,6 +8,8 @@ Its `Outcome` answers three questions, which the dispatcher and `ReceiverHealth`
     Does it pause, or leave this run?      `Setback.pause`, `error`
 """
 
+from collections.abc import Callable, Sequence
+
 import attrs
 
 from pydrm.agent.handles.failure import WEBHOOK, Decision, FailedAttempt, Step, decide
@@ -15,7 +17,7 @@ from pydrm.core.commands.event_store import Verdict
 from pydrm.core.state.records.events import Delivery, Event
 from pydrm.errors import HandlerError
 from pydrm.handlers.webhook.overload import Overload
-from pydrm.handlers.webhook.schedule import delay_s
+from pydrm.handlers.webhook.schedule import ORDERED_DELAYS_S, delay_s
 from pydrm.handlers.webhook.sender import last_status
 from pydrm.handlers.webhook.subscription import WebhookSubscription
 from pydrm.system.clock import Random
@@ -98,6 +100,7 @@ class Judge:
     _subscription: WebhookSubscription
     _overload: Overload
     _random: Random
+    _allows_ordered_delays: Callable[[], bool]
 
     def outcome(
         self, attempt: Attempt, failure: FailedAttempt, now: float, *, was_sent: bool, accepted: int, failing_s: float
@@ -152,11 +155,27 @@ class Judge:
         return decision.wait_s(backoff_s) or backoff_s()
 
     def _by_schedule(self, failure: FailedAttempt, tries: int) -> Outcome:
-        after_s = delay_s(tries, self._random.random(), self._subscription.retry_schedule)
+        after_s = delay_s(tries, self._random.random(), self._schedule())
         if after_s is not None:
             return Outcome(Verdict.AGAIN, failure, after_s)
         detail = f"{failure.detail}, in the last of {tries} tries" if tries > 1 else failure.detail
         return Outcome(Verdict.DEAD, attrs.evolve(failure, detail=detail))
+
+    def _schedule(self) -> Sequence[float] | None:
+        """Return the seconds before each retry, or None for the schedule of Standard Webhooks."""
+        subscription = self._subscription
+        if subscription.retry_schedule is not None or not subscription.ordered:
+            return subscription.retry_schedule
+
+        # Frequent attempts could reach a receiver that is still starting, which would turn events into dead letters.
+        if subscription.once:
+            return None
+
+        # A holder of an earlier release gives up at the tenth attempt, which would come after three minutes.
+        if not self._allows_ordered_delays():
+            return None
+
+        return ORDERED_DELAYS_S
 
     def _pause(self, decision: Decision, detail: str, failing_s: float) -> str:
         if decision.step is Step.PAUSE:

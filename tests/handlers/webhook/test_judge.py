@@ -21,8 +21,8 @@ NO_JITTER = SimpleNamespace(random=lambda: 0.5)
 
 
 def judged(failure, *, number=1, reason="", due_in_s=0, was_sent=True, accepted=0, failing_s=0, **fields):
-    resource = hook("http://127.0.0.1/", retry_schedule=[5, 60], disable_after=600, **fields)
-    judge = Judge(WebhookSubscription.of(FieldReader(resource)), Overload(), NO_JITTER)
+    resource = hook("http://127.0.0.1/", **{"retry_schedule": [5, 60], "disable_after": 600, **fields})
+    judge = Judge(WebhookSubscription.of(FieldReader(resource)), Overload(), NO_JITTER, lambda: True)
     delivery = Delivery("hook", EVENT.number, attempt=number - 1, reason=reason)
     attempt = Attempt(EVENT, delivery, number, 0, due_in_s, is_catching_up=due_in_s > 0, is_early=due_in_s > 0)
     return judge.outcome(attempt, failure, 0, was_sent=was_sent, accepted=accepted, failing_s=failing_s)
@@ -41,6 +41,26 @@ def test_rejected_event_follows_its_schedule_and_delays_no_other(number, delay_s
     setback = Setback(stays=True, not_before_s=0, wait_s=0, pause="")
 
     assert judged(rejected(500), number=number) == Outcome(Verdict.AGAIN, rejected(500), delay_s, setback=setback)
+
+
+def test_ordered_webhook_retries_often_for_three_days():
+    outcomes = [judged(rejected(500), number=number, ordered=True, retry_schedule=None) for number in range(1, 39)]
+
+    assert [outcome.verdict for outcome in outcomes] == [Verdict.AGAIN] * 37 + [Verdict.DEAD]
+    assert [outcome.delay_s for outcome in outcomes[:5]] == [5, 6, 8, 11, 14]
+    assert round(sum(outcome.delay_s for outcome in outcomes) / 86400) == 3
+
+
+@pytest.mark.parametrize(
+    ("fields", "delay_s"),
+    [
+        ({"ordered": False, "retry_schedule": None}, 300),
+        ({"ordered": True, "retry_schedule": None, "delivery": "at_most_once"}, 300),
+        ({"ordered": True, "retry_schedule": [5, 60]}, 60),
+    ],
+)
+def test_other_webhooks_do_not_get_the_ordered_delays(fields, delay_s):
+    assert judged(FailedAttempt("refused"), number=2, was_sent=False, **fields).delay_s == delay_s
 
 
 def test_early_attempt_does_not_use_the_last_retry():

@@ -180,24 +180,22 @@ async def test_feed_that_waits_catches_up_after_an_outage_of_its_store(cluster, 
     assert newest() - len(stored) in (range(5) if is_applied else range(300, 1200))
 
 
-@with_and_without
-@pytest.mark.parametrize("outage_s", [10, 100])
+@pytest.mark.parametrize(("protocol", "expected"), [(9, []), (10, [1, 2])])
+@pytest.mark.parametrize("outage_s", [15, 100])
 @with_cluster
-async def test_ordered_webhook_with_shorter_delays_continues_soon_after_an_outage(cluster, outage_s, is_applied):
+async def test_ordered_webhook_continues_soon_after_an_outage(cluster, monkeypatch, outage_s, protocol, expected):
+    """Before protocol 10, an older node could become the holder, so the third attempt waits five minutes."""
+    monkeypatch.setattr("pydrm.core.decide.protocol.PROTOCOL", protocol)
     drm, receiver = await cluster.start_node(lambda drm: None), Receiver(500)
-    await receiver.subscribe(cluster, drm, ordered=True, **setting("webhooks", "retry_schedule") if is_applied else {})
+    await receiver.subscribe(cluster, drm, ordered=True)
 
     await drm.publish("orders", 1)
     await asyncio.sleep(outage_s)
     receiver.status = 200
     await drm.publish("orders", 2)
-    await asyncio.sleep(1.2 * (5 + outage_s / 3))  # the first delay, a third of the outage, and the jitter
+    await asyncio.sleep(1.2 * (5 + outage_s / 2))  # the first delay, part of the outage, and the jitter
 
-    assert receiver.accepted == ([1, 2] if is_applied else [])
-
-
-def test_schedule_for_ordered_webhooks_lasts_three_days():
-    assert round(sum(setting("webhooks", "retry_schedule")["retry_schedule"]) / 86400) == 3
+    assert receiver.accepted == expected
 
 
 @with_cluster
