@@ -93,11 +93,13 @@ async def test_source_class(cluster, allow_secrets, tmp_path):
         database.execute("create table customers (id, url)")
         database.executemany("insert into customers values (?, ?)", urls.items())
     [source] = [
-        node for node in ast.parse(code_of("sources", "def fetch_resources")).body if isinstance(node, ast.ClassDef)
+        node
+        for node in ast.parse(code_of("reference/sources", "def fetch_resources")).body
+        if isinstance(node, ast.ClassDef)
     ]
 
     def register(drm):
-        exec(ast.unparse(source), imported_by("docs/sources.md") | {"drm": drm})
+        exec(ast.unparse(source), imported_by("docs/reference/sources.md") | {"drm": drm})
 
     drm = await cluster.start_node(register)
     fields = {
