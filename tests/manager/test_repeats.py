@@ -83,7 +83,9 @@ def effects(cluster: SimulatedCluster) -> object:
     drm, state = cluster.nodes["a"].manager, cluster.nodes["a"].state
     resources = {id: (one.definition, one.owner, bool(one.suspension)) for id, one in state.records.items()}
     voters = (drm.voters.names(), state.settings.voters_revision)
-    return voters, resources, drm.budgets.list(), list(state.cordons), len(state.event_store.deliveries())
+    # A cooldown shows the time that is left, which changes by itself.
+    budgets = [row | {"held_back": bool(row["held_back"])} for row in drm.budgets.list()]
+    return voters, resources, budgets, list(state.cordons), len(state.event_store.deliveries())
 
 
 def tokens(cluster: SimulatedCluster) -> dict[str, int]:
