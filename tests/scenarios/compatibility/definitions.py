@@ -307,7 +307,7 @@ _NONSENSE: list[Any] = ["{nothing}", {"no": ["sense"]}, -1, "", [], "\0", [{}], 
 
 def manager_of_all_kinds() -> ResourceManager:
     """Return a manager with everything that `RESOURCES` refer to. Do not start it: it would connect to their URLs."""
-    manager = ResourceManager(cluster="orders", node="a", **READABLE)
+    manager = ResourceManager(cluster="orders", node="a", data_dir=":memory:", **READABLE)
 
     @manager.on_message("app")
     async def app(message: object) -> None: ...
