@@ -1,6 +1,7 @@
 """What a handle knows of the messages that wait in memory while a live feed's callback fails, and of their repeats."""
 
 from collections import Counter
+from contextvars import ContextVar
 
 import attrs
 
@@ -59,6 +60,7 @@ class Repeat:
         published: How often this call has published each event.
         is_watched: Whether `did_work` is needed. For a plain function, that is costly.
         has_waited: Whether the event loop has run during this call.
+        has_sent: Whether this call has sent on a resource's connection, which rarely has to wait.
         thread_did_work: Whether a watched plain function may have done I/O. None for an async one.
     """
 
@@ -66,12 +68,25 @@ class Repeat:
     is_watched: bool
     published: Counter[str] = attrs.Factory(Counter)
     has_waited: bool = False
+    has_sent: bool = False
     thread_did_work: bool | None = None
 
     @property
     def did_work(self) -> bool:
         """False if the callback seems to have ignored its message. No clock decides that, so load cannot change it."""
-        return self.has_waited if self.thread_did_work is None else self.thread_did_work
+        if self.thread_did_work is not None:
+            return self.thread_did_work
+        return self.has_waited or self.has_sent
 
     def note_wait(self) -> None:
         self.has_waited = True
+
+
+# The latest repeat that the current task has begun. The hold wouldn't do, because a callback may send on another one.
+current_repeat: ContextVar[Repeat | None] = ContextVar("pydrm_repeat", default=None)
+
+
+def note_send() -> None:
+    """Record that the calling code has sent a message, so that its callback doesn't send it again in each round."""
+    if (repeat := current_repeat.get()) is not None:
+        repeat.has_sent = True

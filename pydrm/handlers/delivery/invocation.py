@@ -15,7 +15,7 @@ import attrs
 import msgspec
 from msgspec.structs import replace
 
-from pydrm.agent.handles.buffered import NO_BUFFER, Repeat
+from pydrm.agent.handles.buffered import NO_BUFFER, Repeat, current_repeat
 from pydrm.agent.handles.bugs import log_bug
 from pydrm.agent.handles.exceptions import leaves, raised_by_app
 from pydrm.agent.handles.failure import FailedAttempt
@@ -121,6 +121,7 @@ class Invocation(msgspec.Struct):
         if self.repeat_key is not None:
             self._restore_data()
             repeat = Repeat(self.repeat_key, self.is_watched)
+            current_repeat.set(repeat)
             asyncio.get_running_loop().call_soon(repeat.note_wait)
         elif self.batch is None and not self.continues:
             hold._attempts.received(now)
