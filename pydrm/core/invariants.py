@@ -372,7 +372,8 @@ def _check_marks(state: State) -> Iterator[str]:
             continue
         if not has_marks:
             yield f"{id} is marked before protocol 10"
-        if kept.deleted and kept.source:
+        # A source whose class is gone may have been added by `pydrm apply`.
+        if kept.deleted and kept.source and not kept.is_source:
             yield f"{id} is marked as deleted, but belongs to {kept.source}"
         if kept.misdirected and (record.suspension is None or record.suspension.cause is not SuspensionCause.PAUSED):
             yield f"{id} is misdirected, but not paused"

@@ -106,7 +106,7 @@ from pydrm.core.decide.protocol import PROTOCOL, protocol_active
 from pydrm.core.machine import Outcome, apply
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.capabilities import BUDGETS_HOOK, REQUEST_HOOK
-from pydrm.core.state.records.definitions import Definition
+from pydrm.core.state.records.definitions import DELETED, UNLISTED, Definition
 from pydrm.core.state.records.events import Delivery, DeliveryState, Event
 from pydrm.core.state.records.failures import Fault, Origin, Scope
 from pydrm.core.state.records.nodes import Node, Role
@@ -230,6 +230,8 @@ class RandomLog:
                 (6, self._renew_with_time),
                 (2, self._save_health),
                 (1, self._disable),
+                (2, self._pause_until_listed),
+                (2, self._resume_conditionally),
                 (1, self._confirm_log),
                 (1, lambda: NoteFounding(self.random.choice(["orders", "other"]), self.random.random() < 0.5)),
                 (2, lambda: DiscardDeliveries(self._some_dead_letters())),
@@ -378,6 +380,13 @@ class RandomLog:
 
     def _disable(self) -> Command:
         return PauseResources(tuple(self.random.sample(IDS, 3)), "why", disabled=True, streak=self._streak() or UNSET)
+
+    def _pause_until_listed(self) -> Command:
+        return PauseResources(tuple(self.random.sample([*IDS, *LISTED], 3)), self.random.choice([DELETED, UNLISTED]))
+
+    def _resume_conditionally(self) -> Command:
+        condition = self.random.choice(["only_self_paused", "only_awaiting_listing"])
+        return ResumeResources(tuple(self.random.sample([*IDS, *LISTED], 20)), **{condition: True})
 
     def _start_tokens(self) -> Command:
         return StartTokens(self.random.choice([0, 5000, 2**52]))

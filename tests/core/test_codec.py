@@ -176,6 +176,7 @@ COMMANDS: list[Command] = [
     PauseResources(("one", "two"), "maintenance"),
     ResumeResources(("one",)),
     ResumeResources(("one",), only_self_paused=True),
+    ResumeResources(("one",), only_awaiting_listing=True),
     GiveUp("a", 4, (Failure("one", 0, 11, "refused"),), 60_000),
     EndQuarantine("one", 12),
     ApplyBudget("digest", SetBudget("g", connections=3)),

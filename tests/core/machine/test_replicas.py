@@ -15,10 +15,20 @@ import pytest
 
 import pydrm
 from pydrm.core.command_table import COMMANDS
-from pydrm.core.commands.handles import Release
-from pydrm.core.commands.nodes import Renew
+from pydrm.core.commands.handles import HandleRef, Release
+from pydrm.core.commands.nodes import Describe, Renew
 from pydrm.core.commands.request import Request
-from pydrm.core.commands.resources import AddResources, RemoveResources
+from pydrm.core.commands.resources import (
+    AddResources,
+    MarkDeleted,
+    MarkMisdirected,
+    PauseResources,
+    RemoveResources,
+    ResumeResources,
+    SetCheckpoint,
+    TakeOver,
+    WantedResource,
+)
 from pydrm.core.commands.settings import EndRecovery, StartTokens
 from pydrm.core.decide import kept_checkpoints
 from pydrm.core.decide.placement import placement
@@ -28,10 +38,12 @@ from pydrm.core.machine import apply
 from pydrm.core.state.changes import KeptDropped
 from pydrm.core.state.records import events
 from pydrm.core.state.records.assignments import Phase
+from pydrm.core.state.records.capabilities import CONFIG_HOOK
+from pydrm.core.state.records.definitions import DELETED, UNLISTED, Definition
 from pydrm.core.state.records.events import DeliveryState
 from tests.core import random_log
 from tests.core.build import through_bytes
-from tests.core.random_log import STEP_MAX, RandomLog
+from tests.core.random_log import LISTED, SOURCES, STEP_MAX, RandomLog
 from tests.core.timed_cluster import timed_cluster
 
 
@@ -135,6 +147,57 @@ def test_replica_from_a_snapshot_keeps_restores_and_expires_the_same_checkpoints
         assert restored.digest == log.state.digest
 
     assert dropped_by >= {AddResources, RemoveResources, Release, Renew}
+
+
+class OwnershipLog(RandomLog):
+    """A log in which a few webhooks change their owners and their pauses. Other logs hardly ever have a takeover."""
+
+    def _next(self) -> Request:
+        choose = self.random.choice
+        id, source, listing = choose(LISTED[:4]), choose(SOURCES), self._listing()
+        webhook = Definition(id, "webhook", choose([b"one", b"one", b"two"]), topics=(choose("aaab"),))
+        weighted = [
+            (8, AddResources(tuple(Definition(one, "source.http", b"") for one in SOURCES), if_absent=True)),
+            (1, RemoveResources((source,))),
+            (12, AddResources((webhook,), source=listing)),
+            (1, AddResources((webhook,), if_absent=choose([False, True]))),
+            (4, RemoveResources((id,), choose([listing, None]), keep_s=60)),
+            (5, MarkDeleted("", (choose([id, source]),), choose([True, False]))),
+            (10, TakeOver(listing, (WantedResource(id, "webhook", webhook.topics),))),
+            (3, MarkMisdirected(listing, (id,))),
+            (3, PauseResources((id,), choose([DELETED, UNLISTED]))),
+            (2, PauseResources((id,), "why", **{choose(["by_app", "disabled"]): True})),
+            (6, ResumeResources((id,), **choose([{}, {"only_self_paused": True}, {"only_awaiting_listing": True}]))),
+            (2, SetCheckpoint(id, b"set")),
+            (10, self._release()),
+        ]
+        weights, commands = zip(*weighted, strict=True)
+        self.said.append(Request(self.random.choices(commands, weights)[0]))
+        return self.said[-1]
+
+    def _listing(self) -> HandleRef:
+        source = self.random.choice(SOURCES)
+        holder = self.state.holder_of(source)
+        return HandleRef(source, 0, 0 if holder is None else holder.token)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(3))
+def test_replica_from_a_snapshot_makes_the_same_takeovers(seed: int):
+    log, machine = OwnershipLog(seed, newest=True), timed_cluster(3)
+    for name in "abc":
+        machine.do(Describe(name, machine.incarnation(name), ("source.http", "webhook"), hooks=(CONFIG_HOOK,)))
+    log.state, takeovers = machine.state, 0
+    for _ in range(15):
+        restored = through_bytes(log.state)
+        for request, expected in log.go_on(50):
+            assert expected.bug is None
+            assert apply(restored, request) == expected
+            assert check(log.state) == []
+            takeovers += isinstance(request.command, TakeOver) and getattr(expected.response, "updated", 0)
+        assert restored.digest == log.state.digest
+
+    assert takeovers
 
 
 @pytest.mark.slow

@@ -53,9 +53,18 @@ class Ownership:
     def restored(self, records: RecordTable) -> None:
         """Compute `gone` after all *records* have been passed to `update`, in any order."""
         for source in self.by_source:
-            record = records.get(source)
-            if record is None or not record.definition.is_source:
-                self.gone[source] = None
+            self.check_owner(source, records)
+
+    def check_owner(self, source: str, records: RecordTable) -> None:
+        """
+        Add *source*, which owns a resource, to `gone` if it belongs there.
+
+        `update` overlooks a removed source whose last resource gets a new revision, or that regains one because a
+        pending definition is withdrawn. Before protocol 10, only a replica that loads a snapshot notices those.
+        """
+        record = records.get(source)
+        if record is None or not record.definition.is_source:
+            self.gone[source] = None
 
     def queues(self) -> list[Queue[str]]:
         return list(self.by_source.values())

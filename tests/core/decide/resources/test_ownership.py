@@ -19,7 +19,7 @@ from pydrm.core.commands.resources import (
 from pydrm.core.commands.settings import Form, RaiseProtocol
 from pydrm.core.decide.configured import kept_definition
 from pydrm.core.state.records.capabilities import CONFIG_HOOK
-from pydrm.core.state.records.definitions import DELETED, MISDIRECTED, UNLISTED, UNLISTED_MARK, Definition
+from pydrm.core.state.records.definitions import APPLIED, DELETED, MISDIRECTED, UNLISTED, UNLISTED_MARK, Definition
 from pydrm.core.state.responses import Done, Reason, Rejected
 from tests.core.build import LEASE_TTL_MS, VOTERS, Cluster, add, join, through_bytes
 
@@ -101,6 +101,15 @@ def test_of_what_the_app_has_added_only_a_source_of_an_unknown_kind_is_marked():
     assert machine.record("lost").definition.deleted
 
 
+def test_source_from_pydrm_apply_is_marked_like_one_that_the_app_has_added():
+    machine = with_sources()
+    machine.do(AddResources((Definition(APPLIED, "source.list", b"\x80"),)))
+    machine.do(AddResources((Definition("lost", "source.lost", b"\x80"),), source=handle(machine, APPLIED)))
+
+    assert machine.do(MarkDeleted("new", ("lost",), True)) == Done(updated=1)
+    assert (machine.record("lost").definition.deleted, machine.record("lost").owner) == (True, APPLIED)
+
+
 def test_entry_does_not_replace_a_deleted_source_with_its_id():
     machine = with_sources()
     machine.do(MarkDeleted("new", ("old",), True))
@@ -178,3 +187,24 @@ def test_only_the_app_replaces_a_pause_that_a_list_would_end(protocol, first, se
     machine.do(second)
 
     assert pause_of(machine) == stays
+
+
+@pytest.mark.parametrize(
+    ("protocol", "reason", "stays"),
+    [(10, DELETED, None), (10, MISDIRECTED, None), (10, "unpaid", "unpaid"), (10, UNLISTED, UNLISTED), (9, "a", None)],
+)
+def test_resume_for_a_returning_entry_ends_no_other_pause(protocol, reason, stays):
+    machine = with_sources(protocol=protocol)
+    machine.do(PauseResources(("hook",), reason))
+
+    machine.do(ResumeResources(("hook",), only_awaiting_listing=True))
+
+    assert pause_of(machine) == stays
+
+
+@pytest.mark.parametrize(("protocol", "missing"), [(10, ("hook",)), (9, ())])
+def test_app_is_told_that_it_has_not_paused_an_unlisted_webhook(protocol, missing):
+    machine = with_sources(protocol=protocol)
+    machine.do(PauseResources(("hook",), UNLISTED))
+
+    assert machine.do(PauseResources(("hook",), "unpaid", by_app=True)) == Done(missing=missing)

@@ -4,7 +4,8 @@ import pytest
 from msgspec.structs import replace
 
 from pydrm.core.commands.handles import HandleRef
-from pydrm.core.commands.resources import AddResources, Place, RemoveResources
+from pydrm.core.commands.resources import AddResources, Place, RemoveResources, SetCheckpoint
+from pydrm.core.commands.settings import RaiseProtocol
 from pydrm.core.decide.placement import placement
 from pydrm.core.decide.placement.placement import unfinished
 from pydrm.core.invariants import check
@@ -13,6 +14,7 @@ from pydrm.core.state.responses import Done, Reason, Rejected
 from tests.core.build import Cluster, add, cluster, define, numbered, remove, through_bytes
 from tests.core.decide.resources.feed import FEED, bring, handle
 from tests.core.random_log import STEP_MAX, RandomLog
+from tests.core.timed_cluster import timed_cluster
 
 
 def with_feed(*nodes: str, checked: bool = True) -> Cluster:
@@ -323,6 +325,55 @@ def test_ownership_is_rebuilt_from_a_snapshot():
     other = Cluster()
     other.state = read
     assert other.apply(Place()).changes == machine.apply(Place()).changes
+
+
+def with_changed_last_orphan(monkeypatch, protocol: int) -> Cluster:
+    """The source is removed, and its last resource "r0001" gets a new revision between two steps of the sweep."""
+    machine = timed_cluster(2, protocol=protocol)
+    machine.checked = False
+    machine.do(AddResources((FEED,)))
+    bring(machine, *numbered(2))
+    machine.do(remove("feed"))
+    monkeypatch.setattr(placement, "STEP_ASSIGNMENTS_MAX", 1)
+    machine.release("feed")
+    assert machine.state.ownership.owned_by("feed") == ["r0001"]
+    machine.do(SetCheckpoint("r0001", b"set"))
+    return machine
+
+
+def test_last_resource_of_a_removed_source_is_removed_although_it_has_changed(monkeypatch):
+    machine = with_changed_last_orphan(monkeypatch, protocol=10)
+
+    assert machine.phase("r0001") is Phase.REMOVING
+    assert check(machine.state) == []
+
+
+def test_protocol_10_removes_the_resource_that_an_earlier_one_has_overlooked(monkeypatch):
+    machine = with_changed_last_orphan(monkeypatch, protocol=9)
+    assert machine.phase("r0001") is Phase.RELEASING
+
+    machine.do(RaiseProtocol(10))
+    machine.settle()
+
+    assert "r0001" not in machine.state.records
+    assert check(machine.state) == []
+
+
+def test_replicas_agree_if_a_closing_resource_falls_back_to_a_removed_source():
+    machine = timed_cluster(2)
+    machine.checked = False
+    machine.do(AddResources((FEED,)))
+    bring(machine, "r")
+    for command in (remove("r"), add("r"), remove("feed")):
+        machine.do(command)
+    machine.release("feed")
+
+    machine.do(remove("r"))
+    restored = Cluster()
+    restored.state = through_bytes(machine.state)
+
+    assert restored.apply(Place()).changes == machine.apply(Place()).changes
+    assert restored.digest == machine.digest
 
 
 @pytest.mark.slow
