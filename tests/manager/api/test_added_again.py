@@ -69,6 +69,7 @@ def test_pause_and_set_checkpoint_do_not_wait_for_the_former_holder(node):
 
     assert client.pause("gone", "feed", "other") == ["feed", "other"]
     client.set_checkpoint("feed", 7)
+    assert client.get_checkpoint("feed") == 7
     node.finish_closing()
 
     wait_until(lambda: client.resource("feed")["state"] == "paused")

@@ -7,6 +7,11 @@ import pytest
 from redis.asyncio import Redis
 
 from pydrm import InvalidResource, Permanent, RedisStream, Resource, ResourceManager
+from pydrm.core.commands.resources import AddResources, RemoveResources, SetCheckpoint
+from pydrm.core.state.records.definitions import Definition
+from pydrm.manager.api.checkpoints import checkpoint_of
+from tests.core.decide.resources.feed import FEED, bring, handle
+from tests.core.timed_cluster import timed_cluster
 from tests.scenarios.built_in_kinds.cluster import with_cluster
 from tests.scenarios.failure_rules.third_party import ThirdParty
 from tests.support.servers import redis_server
@@ -191,3 +196,19 @@ async def test_starting_node_catches_up_before_it_checks_a_value(cluster, kind):
         await managers[-1].set_checkpoint("r", {"c": "900-0"})
         assert b.get_checkpoint("r")["marks"]["c"][0] == "900-0"
     await starting
+
+
+@pytest.mark.parametrize("protocol", [9, 10])
+@pytest.mark.parametrize(("keep_s", "fields", "expected"), [(0, b"", None), (60, b"", 1), (60, b"\x80", None)])
+def test_resource_that_was_added_again_shows_the_checkpoint_that_it_will_get(protocol, keep_s, fields, expected):
+    machine = timed_cluster(2, protocol=protocol)
+    machine.do(AddResources((FEED,)))
+    bring(machine, "r")
+    machine.do(SetCheckpoint("r", b"\x01"))
+    machine.do(RemoveResources(("r",), handle(machine), keep_s))
+    machine.do(AddResources((Definition("r", "websocket", fields),), source=handle(machine)))
+
+    while_closing = checkpoint_of(machine.state, "r")
+    machine.release("r")
+
+    assert while_closing == checkpoint_of(machine.state, "r") == expected
