@@ -161,7 +161,7 @@ def test_the_state_survives_blocked_loops_that_end_all_processes(caplog: pytest.
     hosts.until(lambda: len(codes) == 3)
     hosts.heals()
 
-    assert (codes, "can lose the cluster's state" in caplog.text) == ([70] * 3, False)
+    assert (codes, "one blocked event loop can lose it" in caplog.text) == ([70] * 3, False)
 
 
 @pytest.mark.parametrize(
@@ -180,7 +180,7 @@ def test_an_unguarded_handler_without_a_directory_warns(seed, settings, warns, c
     hosts.start("a")
     hosts.run(0.1)
 
-    assert ("can lose the cluster's state" in caplog.text) == warns
+    assert ("one blocked event loop can lose it" in caplog.text) == warns
 
 
 def test_a_worker_that_took_over_restarts_as_a_voter():
