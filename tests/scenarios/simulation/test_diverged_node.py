@@ -95,8 +95,10 @@ def test_without_a_majority_restarting_all_nodes_replays_the_log():
     assert_healed(cluster)
 
 
-def test_nodes_that_stop_again_are_recovered_from_one():
-    cluster = holding(3)
+@pytest.mark.parametrize("seed", [1, 3, 4])
+def test_nodes_that_stop_again_are_recovered_from_one(seed: int):
+    """With these seeds, the first node to stop is still waiting for its disk. Its digest must reach the others."""
+    cluster = holding(3, seed=seed)
     diverge(cluster, "bc", in_snapshot=True)
     restart(cluster, "abc")
     assert stopped(cluster) == "abc"
