@@ -29,7 +29,7 @@ class Order(BaseModel):
 
 SHOP = Shop.model_validate_json('{"region": "eu", "depth": 5, "plan": "gold", "topics": ["orders.created"]}')
 
-drm = ResourceManager(cluster="shops", node="a")
+drm = ResourceManager(cluster="shops", node="a", data_dir=":memory:")
 
 
 @drm.on_connect

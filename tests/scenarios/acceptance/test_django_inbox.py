@@ -58,7 +58,7 @@ def test_runnode_stores_messages_and_answers_searches(tmp_path: Path, reloads: b
     async def scenario() -> None:
         async with provider.serve():
             settings = {"FEED_URL": provider.feed_url, "IMAP_PORT": str(provider.imap_port), "IMAP_POLL": "0.2"}
-            settings |= {"PYDRM_CLUSTER": "inbox", "PYDRM_NODE": "a", "PYDRM_ADMIN": admin}
+            settings |= {"PYDRM_CLUSTER": "inbox", "PYDRM_NODE": "a", "PYDRM_DATA_DIR": "var/dev", "PYDRM_ADMIN": admin}
             command = [*manage, "runnode", *["--reload"] * reloads]
             node = await asyncio.create_subprocess_exec(
                 *command, cwd=project, env=ENVIRONMENT | variables | settings, start_new_session=True
