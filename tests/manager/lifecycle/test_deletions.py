@@ -3,6 +3,7 @@
 import pytest
 
 from pydrm import Resource
+from pydrm.core.decide import protocol
 from pydrm.testing.simulation import SimulatedCluster
 
 pytestmark = pytest.mark.slow
@@ -57,6 +58,28 @@ def test_entry_of_a_canary_is_paused_after_its_rollback_to_no_list():
         deploy(cluster, "c")
 
         assert held_after(cluster, LATER_S) == set()
+
+
+@pytest.mark.parametrize("listed", [(ONE,), ()], ids=["one is left", "none is left"])
+def test_first_upgraded_node_announces_the_pause(monkeypatch, caplog, listed):
+    def warnings():
+        return [record.getMessage() for record in caplog.records if record.event_name == "config.differs"]
+
+    monkeypatch.setattr(protocol, "PROTOCOL", 9)
+    with SimulatedCluster(1, nodes=1) as cluster:
+        cluster.run(2.0)
+        deploy(cluster, "a", *listed, TWO)
+        deploy(cluster, "a", *listed)
+
+        assert "two" in held_after(cluster, 1.0)
+        [warning] = warnings()
+        assert "'two' is no longer in the configuration, and will be paused" in warning
+
+        assert "two" not in held_after(cluster, LATER_S)
+        caplog.clear()
+        deploy(cluster, "a", *listed)
+        cluster.run(1.0)
+        assert warnings() == []
 
 
 def test_add_resumes_a_deleted_entry_for_good():
