@@ -15,6 +15,7 @@ whose handler hangs would keep its successor waiting for all of `drain_timeout`.
 
 import asyncio
 from collections.abc import Callable
+from math import inf
 
 import attrs
 
@@ -131,17 +132,20 @@ async def _work_off(hold: Hold, deadlines: Deadlines, ending: Ending) -> None:
         left = running.unsaved
         return not left or left.start >= waiting.stop
 
-    at_first = 0
+    backlog_max = inf
     loop = asyncio.get_running_loop()
     ends_at = loop.time() + deadlines.backlog_at - clock.now()
     with running.working_off():
         while running.unsaved and (left_s := ends_at - loop.time()) > 0:
             running.feed.read_ahead()
             waiting = running.unsaved
-            at_first = at_first or len(waiting)
-            # When the backlog grows, waiting would only lose more.
-            if len(waiting) > at_first:
-                return
+            if running.buffer.is_failing:
+                # Its backlog grows however fast the callback is, and the outage may still end.
+                backlog_max = inf
+            elif backlog_max == inf:
+                backlog_max = len(waiting)
+            elif len(waiting) > backlog_max:
+                return  # the callback is too slow, so waiting would only lose more
             if await running.until(is_done, min(deadlines.queue_s, left_s)):
                 return
 

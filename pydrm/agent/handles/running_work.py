@@ -219,9 +219,10 @@ class RunningWork(msgspec.Struct, gc=False):
                 self.notify()
 
     async def wait_for_buffered_call(self) -> None:
-        """Wait for the one that is running, for at most `patience_s`. Call it within `pausing_buffer`."""
+        """Wait for the one that is running, until it has taken `patience_s`. Call it within `pausing_buffer`."""
         if self.buffer.is_calling:
-            await self.until(lambda: not self.buffer.is_calling, self.patience_s)
+            took_s = self.clock.now() - self.callback_began_at if self.is_running else 0.0
+            await self.until(lambda: not self.buffer.is_calling, self.patience_s - took_s)
 
     def blame(self, kind: Hashable) -> None:
         """Record that errors of *kind* have cost a message, although a later one has worked."""
