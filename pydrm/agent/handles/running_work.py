@@ -72,6 +72,7 @@ class RunningWork(msgspec.Struct, gc=False):
     turn_waits: int = 0
     _buffer_drains_until: float = -inf
     _buffer_pauses: int = 0
+    _repeats_hook: bool = False
     # When the running hook or method of a source began.
     _hook_began_at: float | None = None
     # The number of calls that have a thread or wait for one.
@@ -223,6 +224,15 @@ class RunningWork(msgspec.Struct, gc=False):
         if self.buffer.is_calling:
             took_s = self.clock.now() - self.callback_began_at if self.is_running else 0.0
             await self.until(lambda: not self.buffer.is_calling, self.patience_s - took_s)
+
+    def repeat_hook(self) -> None:
+        """Record that the next connection only opens so that its hook runs after the buffered messages."""
+        self._repeats_hook = True
+
+    def take_hook_repeat(self) -> bool:
+        """Return whether `repeat_hook` was called for the connection that has just opened."""
+        is_repeat, self._repeats_hook = self._repeats_hook, False
+        return is_repeat
 
     def blame(self, kind: Hashable) -> None:
         """Record that errors of *kind* have cost a message, although a later one has worked."""
