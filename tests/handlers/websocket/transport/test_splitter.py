@@ -47,7 +47,8 @@ def opened(max_size: int = MAX_SIZE, *, then: bytes = b"") -> Connection:
     endpoint = Endpoint.of(Resource("r", kind="websocket", url="ws://feed.example", **fields), node="a", token=1)
     protocol = ClientProtocol(endpoint.uri, state=State.OPEN, max_size=max_size)
     connection = Connection(protocol, endpoint)
-    connection.connection_made(Mock(is_closing=lambda: False))
+    # It has no socket. On a slow machine, a test outlasts the timer that aborts a closed connection.
+    connection.connection_made(Mock(is_closing=lambda: False, get_extra_info=lambda name, default=None: default))
     connection.data_received(upgrade_response(request_of(protocol, {})) + then)
     return connection
 
