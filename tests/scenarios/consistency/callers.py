@@ -209,7 +209,7 @@ class Process:
         is_pending = is_closing and state.settings.protocol >= Since.PENDING_DEFINITIONS
         has_pause = record.suspension is not None and record.suspension.cause.name == "PAUSED"
         is_paused = has_pause and (is_pending or not is_closing)
-        saved = state.checkpoints.get((resource, 0))
-        is_checkpoint_new = is_pending and saved is not None and saved.token == record.revision
         origin, _ = self.manager.get_checkpoint(resource) or (None, 0)
-        return Reading(definition["version"], origin, is_paused, is_closing, is_checkpoint_new)
+        if is_closing and not isinstance(self.manager, ResourceManager):
+            origin = None  # 0.11.0 shows the removed resource's checkpoint until its holder has closed
+        return Reading(definition["version"], origin, is_paused, is_closing)

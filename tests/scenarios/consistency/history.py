@@ -25,14 +25,12 @@ class Reading(NamedTuple):
         version: The value of the `add` that defined it.
         checkpoint: The value of the `set_checkpoint` from which its checkpoint descends.
         is_closing: Whether the cluster still waits for the holder of a removed resource with this id.
-        is_checkpoint_new: Whether the checkpoint was set during that wait, for a resource that was added again.
     """
 
     version: int | None = None
     checkpoint: int | None = None
     is_paused: bool = False
     is_closing: bool = False
-    is_checkpoint_new: bool = False
 
 
 @dataclass(eq=False)

@@ -16,8 +16,8 @@ def steps(state: Reading, call: Call) -> Iterator[Step]:
     """Yield each state that *call* may leave behind, with the result that it then has."""
     if state.is_closing:
         yield from _while_closing(state, call)
-        # The close may have ended just before the call. The former checkpoint goes with it.
-        state = Reading(state.version, state.checkpoint if state.is_checkpoint_new else None, state.is_paused)
+        # The close may have ended just before the call.
+        state = state._replace(is_closing=False)
     yield from _documented(state, call)
 
 
@@ -30,7 +30,7 @@ def _documented(state: Reading, call: Call) -> Iterator[Step]:
         yield state, False
     elif call.name == "remove":
         yield Reading(), True
-        yield Reading(checkpoint=state.checkpoint, is_closing=True), True
+        yield Reading(is_closing=True), True
     elif call.name == "set_checkpoint":
         yield state._replace(checkpoint=call.value), True
     else:
@@ -45,20 +45,19 @@ def _while_closing(state: Reading, call: Call) -> Iterator[Step]:
     elif state.version is None:
         yield state, Reading(is_closing=True) if call.name == "read" else False
     elif call.name == "remove":
-        yield Reading(checkpoint=state.checkpoint, is_closing=True), True
+        yield Reading(is_closing=True), True
     else:
         yield from _allow_added_again_while_closing(state, call)
 
 
 def _allow_added_again_while_closing(state: Reading, call: Call) -> Iterator[Step]:
     """
-    Allowance 1: a resource that was removed and added again has the former checkpoint until its holder has closed.
+    Allowance 1: a resource that was removed and added again may not be found until its former holder has closed.
 
-    Before protocol 10, `set_checkpoint` doesn't find it. Nor do `pause` and `resume` on a node of 0.10.2.
+    That applies to `set_checkpoint` before protocol 10, and to `pause` and `resume` on a node of 0.10.2.
     """
-    is_new = state.is_checkpoint_new or call.name == "set_checkpoint"
-    yield from _documented(state._replace(is_checkpoint_new=is_new), call)
-    has_been_found = state.is_paused or state.is_checkpoint_new
+    yield from _documented(state, call)
+    has_been_found = state.is_paused or state.checkpoint is not None
     if call.name != "read" and not has_been_found:
         yield state, False
 
