@@ -64,6 +64,13 @@ RELEASED = {
     "RecordFirstLists": (95, 7, "NONE"),
     "Blame": (97, 7, "FEW"),
     "Postpone": (98, 9, "FEW"),
+    "BeginOffload": (88, 10, "NONE"),
+    "RemoveOffloaded": (89, 10, "NONE"),
+    "RestoreOffloaded": (90, 10, "NONE"),
+    "ApplyBudget": (105, 10, "NONE"),
+    "MarkDeleted": (110, 10, "NONE"),
+    "TakeOver": (111, 10, "FEW"),
+    "MarkMisdirected": (112, 10, "FEW"),
 }
 
 

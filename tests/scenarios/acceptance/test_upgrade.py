@@ -9,7 +9,7 @@ from pydrm.core.decide.protocol import PROTOCOL
 from tests.scenarios.acceptance.forks import CODE_AFTER_IMPORTS
 from tests.scenarios.acceptance.scenario import PATIENCE_S, Scenario, make_scenario
 from tests.scenarios.compatibility.history import unpack_release
-from tests.scenarios.compatibility.stored_cluster import RELEASES, ROLLING
+from tests.scenarios.compatibility.stored_cluster import LAST_OF_OLDER_PROTOCOL, RELEASES, ROLLING
 
 RESOURCES = 12
 
@@ -76,9 +76,8 @@ def test_release_is_upgraded_node_by_node_and_rolled_back(release: str, tmp_path
 
 
 def test_older_protocol_can_be_rolled_back_until_the_upgrade_is_final(tmp_path: Path) -> None:
-    release = [commit for commit, protocol in RELEASES.items() if protocol < PROTOCOL][-1]
-    unpack_release(release, tmp_path / "release")
-    old = RELEASES[release]
+    unpack_release(LAST_OF_OLDER_PROTOCOL, tmp_path / "release")
+    old = RELEASES[LAST_OF_OLDER_PROTOCOL]
     with make_scenario(
         tmp_path, resources=RESOURCES, program=(*CODE_AFTER_IMPORTS, LAUNCHER), even_after_s=None
     ) as scenario:

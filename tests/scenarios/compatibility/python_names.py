@@ -31,8 +31,9 @@ INTEGRATIONS = (*BOTS, "pydrm.integrations.oauth", "pydrm.integrations.postgres"
 MODULES = ("pydrm", "pydrm.admin", "pydrm.config", "pydrm.errors", *INTEGRATIONS)
 # The reference has all that these export.
 _IN_REFERENCE = ("pydrm", "pydrm.errors", *INTEGRATIONS)
-# These look documented, but only a node makes a hold, and `AdminServer` is documented to take a `ResourceManager`.
-INTERNAL = ("pydrm.Hold(", "pydrm.admin.Manager")
+# These look documented, but only a node makes a hold or an offload, and `AdminServer` is documented to take a
+# `ResourceManager`.
+INTERNAL = ("pydrm.Hold(", "pydrm.Offload(", "pydrm.admin.Manager")
 
 # What the language calls, and so an app can.
 _OPERATIONS = (

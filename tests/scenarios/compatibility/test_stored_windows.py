@@ -41,7 +41,7 @@ async def main(definition, checkpoint):
     pydrm.Hold.note_checkpoint = lambda hold, value: saved.put_nowait(value)
     server = await asyncio.start_server(reject, "127.0.0.1", 0)
     url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/"
-    async with pydrm.ResourceManager(cluster="test", node="a", lease_ttl=60) as drm:
+    async with pydrm.ResourceManager(cluster="test", node="a", data_dir="data", lease_ttl=60) as drm:
         await drm.add(pydrm.Resource(definition.pop("id"), **definition | {"url": url}))
         await drm.publish("orders", "the payload")
         print(json.dumps([pydrm.__file__, await asyncio.wait_for(saved.get(), 60), len(requests)]))

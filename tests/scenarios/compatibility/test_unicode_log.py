@@ -1,5 +1,5 @@
 """
-Every Python version computes the same state from the same log. `unicode_log.py` names the known exceptions.
+Every Python version computes the same state from the same log. `unicode_log.py` names the known exception.
 
 Don't mark this as `pure` or `slow`, because each version's tox environment must run it.
 """
@@ -11,10 +11,10 @@ import pytest
 
 from pydrm.core.codec import decode_entry
 from pydrm.core.command_table import COMMANDS
-from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.core.machine import apply
 from pydrm.core.state.state import State
 from tests.core.build import through_bytes
+from tests.scenarios.compatibility.stored_cluster import RELEASES
 from tests.scenarios.compatibility.unicode_log import PATH, RARE_COMMANDS, digest_of
 
 
@@ -33,6 +33,6 @@ def test_each_entry_gives_the_stored_digest(snapshot_interval: int | None):
         if outcome.changes:
             covered.add(type(request.command))
 
-    # The decisions of the newest protocol may still change, so its commands needn't be in the log yet.
-    settled = {command for command, row in COMMANDS.items() if row.protocol < PROTOCOL}
+    # The decisions of an unreleased protocol may still change, so its commands needn't be in the log yet.
+    settled = {command for command, row in COMMANDS.items() if row.protocol <= max(RELEASES.values())}
     assert covered >= settled - RARE_COMMANDS, "generate the log again"

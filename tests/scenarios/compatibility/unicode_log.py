@@ -4,12 +4,9 @@ Generates `stored/unicode.log.xz`: a random log whose free texts have characters
 Each entry is stored with the last 32 bits of the digest after it. After adding a command or a Unicode version, run
 `python -m tests.scenarios.compatibility.unicode_log`, and then `test_unicode_log.py` on each supported Python.
 
-The log avoids two known exceptions, which wait for protocol 10 (see docs/decisions/README.md):
-
-- `repr` escapes the characters that its Python doesn't know. `State.digest` uses it, so `digest_of` substitutes
-  `ascii`. The rejections of `_QUOTING` use it too, so they are kept out of the state.
-- If the last resource of a removed source changes between two steps of the sweep, only a node that has loaded a
-  snapshot removes it. Here, every sweep takes one step.
+The log avoids one known exception, which waits for a new protocol (see docs/decisions/README.md): `repr` escapes the
+characters that its Python doesn't know. `State.digest` uses it, so `digest_of` substitutes `ascii`. The rejections of
+`_QUOTING` use it too, so they are kept out of the state.
 """
 
 import lzma

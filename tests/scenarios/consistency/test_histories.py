@@ -8,7 +8,7 @@ import re
 
 import pytest
 
-from tests.scenarios.compatibility.stored_cluster import RELEASES
+from tests.scenarios.compatibility.stored_cluster import LAST_OF_OLDER_PROTOCOL
 from tests.scenarios.consistency import plants
 from tests.scenarios.consistency.history import Outcome
 from tests.scenarios.consistency.runs import record
@@ -34,9 +34,9 @@ SEARCH_SEEDS = 10
 
 @pytest.mark.parametrize("seed", seeds(SEED_COUNT))
 def test_history_is_consistent(seed: int, tmp_path_factory: pytest.TempPathFactory):
-    """In every third seed, about half of the processes run the last release."""
+    """In every third seed, about half of the processes run the last release with an older protocol."""
     is_mixed = seed % 3 == 1
-    release = Release(list(RELEASES)[-1], tmp_path_factory.mktemp("release")).version if is_mixed else None
+    release = Release(LAST_OF_OLDER_PROTOCOL, tmp_path_factory.mktemp("release")).version if is_mixed else None
 
     run = record(seed, release=release)
 

@@ -10,7 +10,7 @@ import pytest
 from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.testing.simulation.faults import RandomFaults
 from pydrm.testing.simulation.profiles import PROFILES
-from tests.scenarios.compatibility.stored_cluster import ROLLING
+from tests.scenarios.compatibility.stored_cluster import LAST_OF_OLDER_PROTOCOL, ROLLING
 from tests.scenarios.simulation.releases import CURRENT, MixedCluster, MixedReplicas, Release
 from tests.support.seeds import seeds
 
@@ -55,7 +55,7 @@ def test_random_upgrades_and_rollbacks(release: Release, seed: int):
 
 
 @pytest.mark.parametrize("seed", seeds(2))
-@pytest.mark.parametrize("release", [ROLLING[0], ROLLING[-1]], indirect=True)
+@pytest.mark.parametrize("release", sorted({ROLLING[0], LAST_OF_OLDER_PROTOCOL, ROLLING[-1]}), indirect=True)
 def test_rollout_of_identical_replicas(release: Release, seed: int):
     """A rollout is rolled back halfway, and then completed. In half the runs, the new pods have directories."""
     with MixedReplicas(release, seed) as cluster:
