@@ -110,10 +110,10 @@ class Shop:
         ids = [f"{id}-{prefix}{number:03}" for number in range(count)]
         for start in range(0, count, 20):
             await asyncio.gather(*(self.drm.publish(id, one, event_id=one) for one in ids[start : start + 20]))
-            await until(lambda: self._is_offloaded(id))
+            await until(lambda: self.is_offloaded(id))
         return ids
 
-    async def _is_offloaded(self, id):
+    async def is_offloaded(self, id):
         [backlog] = await self.drm.webhooks.backlogs(id)
         return backlog.pending <= backlog_policy.STAYING
 
@@ -185,7 +185,8 @@ async def test_returned_event_is_unchanged(shop):
     payload = bytes(range(256)) * 1024
     for number in range(5):
         await drm.publish("ann.images", payload, event_id=f"e{number}", content_type="image/png")
-    await until(shop.rows)
+    await until(lambda: shop.is_offloaded("ann"))
+    assert await shop.rows() == 2
     await drm.add(shop.receiver.webhook("ann", path="moved", topics="ann.#"))
 
     await drm.resume("ann")
@@ -272,6 +273,26 @@ async def test_fault_at_any_step_loses_nothing(shop, monkeypatch, fault, owner, 
     shop.assert_received(await scenario, repeats=0 if fault == "move" or knows_outcome else BATCH)
 
 
+async def test_resume_during_an_offload_repeats_only_that_batch(shop, monkeypatch):
+    step = Interruption(monkeypatch, Offload, "remove", "before")
+    drm = await shop.start(shop.receiver.webhook("ann"))
+    await shop.pause(ID)
+    await shop.pause("ann")
+    ids = [f"e{number:02}" for number in range(3 * BATCH)]
+    for id in ids:
+        await drm.publish("ann", {}, event_id=id)
+    await drm.resume(ID)
+    await until(step.reached.is_set)
+
+    # The second batch is both in the table and in the store.
+    await drm.resume("ann")
+    await until(lambda: set(shop.receiver.ids("ann")) == set(ids[BATCH:]))
+    step.continues.set()
+    await shop.until_empty()
+
+    assert Counter(shop.receiver.ids("ann")) == Counter(ids + ids[BATCH : 2 * BATCH])
+
+
 @pytest.mark.parametrize(("owner", "name"), STEPS)
 async def test_late_step_of_a_frozen_holder_loses_nothing(shop, monkeypatch, owner, name):
     monkeypatch.setattr(backlog_table, "_SURVEY_MAX_S", 0.5)  # only a survey finds rows that are inserted late
@@ -284,7 +305,7 @@ async def test_late_step_of_a_frozen_holder_loses_nothing(shop, monkeypatch, own
     await drm.resume("ann")
     await until(step.reached.is_set)
     await shop.pause("ann")
-    await until(lambda: shop._is_offloaded("ann"))
+    await until(lambda: shop.is_offloaded("ann"))
 
     await step.late_call()
     receiver.statuses.clear()
