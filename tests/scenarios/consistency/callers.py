@@ -210,6 +210,6 @@ class Process:
         has_pause = record.suspension is not None and record.suspension.cause.name == "PAUSED"
         is_paused = has_pause and (is_pending or not is_closing)
         origin, _ = self.manager.get_checkpoint(resource) or (None, 0)
-        if is_closing and not isinstance(self.manager, ResourceManager):
+        if is_closing and not is_pending and not isinstance(self.manager, ResourceManager):
             origin = None  # 0.11.0 shows the removed resource's checkpoint until its holder has closed
         return Reading(definition["version"], origin, is_paused, is_closing)

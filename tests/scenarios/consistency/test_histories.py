@@ -8,7 +8,7 @@ import re
 
 import pytest
 
-from tests.scenarios.compatibility.stored_cluster import LAST_OF_OLDER_PROTOCOL
+from tests.scenarios.compatibility.stored_cluster import LAST_OF_OLDER_PROTOCOL, RELEASES
 from tests.scenarios.consistency import plants
 from tests.scenarios.consistency.history import Outcome
 from tests.scenarios.consistency.runs import record
@@ -19,6 +19,9 @@ from tests.support.seeds import scaled, seeds
 pytestmark = [pytest.mark.slow, pytest.mark.pure]
 
 SEED_COUNT = scaled(3, 100)
+
+# The release that about half of the processes run, for consecutive seeds. With None, all run this version.
+MIXED_WITH = (None, LAST_OF_OLDER_PROTOCOL, list(RELEASES)[-1], None, LAST_OF_OLDER_PROTOCOL, None)
 
 # For each planted fault: the faults that expose it, a seed that finds it, and how the checker describes it.
 SEARCHES = {
@@ -34,15 +37,14 @@ SEARCH_SEEDS = 10
 
 @pytest.mark.parametrize("seed", seeds(SEED_COUNT))
 def test_history_is_consistent(seed: int, tmp_path_factory: pytest.TempPathFactory):
-    """In every third seed, about half of the processes run the last release with an older protocol."""
-    is_mixed = seed % 3 == 1
-    release = Release(LAST_OF_OLDER_PROTOCOL, tmp_path_factory.mktemp("release")).version if is_mixed else None
+    commit = MIXED_WITH[seed % len(MIXED_WITH)]
+    release = Release(commit, tmp_path_factory.mktemp("release")).version if commit else None
 
     run = record(seed, release=release)
 
     replay = f"PYDRM_SEEDS={seed}-{seed + 1} pytest tests/scenarios/consistency -k test_history_is_consistent"
     assert not run.violations, "\n".join([*run.violations, f"faults: {run.faults}", f"to replay: {replay}"])
-    assert len(run.versions) == (2 if is_mixed else 1)
+    assert len(run.versions) == (2 if commit else 1)
     assert {"add", "read"} <= {call.name for call in run.history.calls if not isinstance(call.result, Outcome)}
 
 
