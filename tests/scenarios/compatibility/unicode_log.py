@@ -1,8 +1,9 @@
 """
 Generates `stored/unicode.log.xz`: a random log whose free texts have characters that only some Python versions know.
 
-Each entry is stored with the last 32 bits of the digest after it. After adding a command or a Unicode version, run
-`python -m tests.scenarios.compatibility.unicode_log`, and then `test_unicode_log.py` on each supported Python.
+Each entry is stored with the last 32 bits of the digest after it. After releasing a command or adding a Unicode
+version, run `python -m tests.scenarios.compatibility.unicode_log`, and then `test_unicode_log.py` on each supported
+Python.
 
 The log avoids one known exception, which waits for a new protocol (see docs/decisions/README.md): `repr` escapes the
 characters that its Python doesn't know. `State.digest` uses it, so `digest_of` substitutes `ascii`. The rejections of
