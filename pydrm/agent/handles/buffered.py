@@ -36,6 +36,9 @@ class BufferedMessages:
         """Whether the oldest message has failed, as opposed to a backlog that is being worked off."""
         return False
 
+    async def catch_up(self) -> None:
+        """Retry at once, and wait for as long as the calls succeed. One may be running when this returns."""
+
     def retry_soon(self) -> None:
         """Shorten the backoff, because the application has asked for an attempt."""
 
