@@ -70,10 +70,9 @@ class RunningWork(msgspec.Struct, gc=False):
     lost_messages: int = 0
     defers_sends: bool = False
     turn_waits: int = 0
-    # Set from `repeat_hook` until `take_hook_repeat`.
-    repeats_hook: bool = False
     _buffer_drains_until: float = -inf
     _buffer_pauses: int = 0
+    _repeats_hook: bool = False
     # When the running hook or method of a source began.
     _hook_began_at: float | None = None
     # The number of calls that have a thread or wait for one.
@@ -228,11 +227,11 @@ class RunningWork(msgspec.Struct, gc=False):
 
     def repeat_hook(self) -> None:
         """Record that the next connection only opens so that its hook runs after the buffered messages."""
-        self.repeats_hook = True
+        self._repeats_hook = True
 
     def take_hook_repeat(self) -> bool:
         """Return whether `repeat_hook` was called for the connection that has just opened."""
-        is_repeat, self.repeats_hook = self.repeats_hook, False
+        is_repeat, self._repeats_hook = self._repeats_hook, False
         return is_repeat
 
     def blame(self, kind: Hashable) -> None:
