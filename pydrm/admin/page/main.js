@@ -131,7 +131,7 @@ function showMessages() {
 function showStore() {
   const store = status.event_store;
   const dropped = store?.dropped ? `, dropped deliveries: ${count(store.dropped)}` : "";
-  setText(part("store"), store?.events || dropped ? `event store ${Math.round(store.fill * 100)}% full${dropped}` : "");
+  setText(part("store"), store?.events || dropped ? `working webhooks use ${Math.round(store.fill * 100)}% of the event store${dropped}` : "");
   part("store").classList.toggle("warning", store?.fill >= 0.8);
 }
 
