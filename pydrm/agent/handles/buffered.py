@@ -22,6 +22,11 @@ class BufferedMessages:
         return 0
 
     @property
+    def waited_s(self) -> float:
+        """For how long the oldest has been waiting, or 0."""
+        return 0.0
+
+    @property
     def is_calling(self) -> bool:
         """Whether a call is running, or waiting for its turn."""
         return False
@@ -37,7 +42,7 @@ class BufferedMessages:
         return False
 
     async def catch_up(self) -> None:
-        """Retry at once, and wait for as long as the calls succeed. One may be running when this returns."""
+        """End the backoff, and wait for as long as the calls succeed. One may be running when this returns."""
 
     def retry_soon(self) -> None:
         """Shorten the backoff, because the application has asked for an attempt."""

@@ -41,6 +41,8 @@ class RunningWork(msgspec.Struct, gc=False):
         buffer: The messages of a live feed that wait in memory. They outlive the run.
         repeat: Set while the running callback has a message that has failed or is buffered.
         blamed_errors: The kinds of error that only some messages have caused.
+        is_cleaned_up: Whether a generator hook or a custom handler has begun to close what a callback may need, and the
+            resource has not opened since.
         is_released: Whether the hold is ending, and the buffer with it.
         has_stopped_buffer: Whether the release has given the buffer all its time.
         callback_task: The task in which a message callback is running, or None. They run one at a time.
@@ -60,6 +62,7 @@ class RunningWork(msgspec.Struct, gc=False):
     buffer: BufferedMessages = NO_BUFFER
     repeat: Repeat | None = None
     blamed_errors: frozenset[Hashable] = frozenset()
+    is_cleaned_up: bool = False
     is_released: bool = False
     has_stopped_buffer: bool = False
     callback_task: asyncio.Task[Any] | None = None
@@ -224,6 +227,12 @@ class RunningWork(msgspec.Struct, gc=False):
         if self.buffer.is_calling:
             took_s = self.clock.now() - self.callback_began_at if self.is_running else 0.0
             await self.until(lambda: not self.buffer.is_calling, self.patience_s - took_s)
+
+    def cleanup_begins(self) -> None:
+        self.is_cleaned_up = True
+
+    def resource_opens(self) -> None:
+        self.is_cleaned_up = False
 
     def repeat_hook(self) -> None:
         """Record that the next connection only opens so that its hook runs after the buffered messages."""

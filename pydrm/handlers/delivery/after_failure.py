@@ -57,7 +57,7 @@ class Facts:
         is_batch: Whether the callback takes a list.
         is_alone: Whether the call had only one message.
         is_permanent: Whether it has raised `Permanent`.
-        blames_data: Whether its error says that the message is bad.
+        blames_data: Whether its error says that the message is bad, and `RetryBuffer` has no reason to doubt that.
         can_skip: False for a poll's `next_request`, whose result is needed.
         has_lost_send: Whether the error results from a send on a lost connection.
         can_reconnect: Whether the kind has a connection to replace.

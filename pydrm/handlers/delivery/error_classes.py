@@ -39,7 +39,12 @@ def blames_data(error: BaseException) -> bool:
     # An invalid certificate is a ValueError too, and so is a gateway's error page where JSON was expected.
     if isinstance(error, OSError | JSONDecodeError):
         return False
-    return isinstance(error, _BUGS) or _has_name(error, _CONSTRAINTS | {"DataError"})
+    return isinstance(error, _BUGS) or is_rejected_row(error)
+
+
+def is_rejected_row(error: BaseException) -> bool:
+    """Return whether *error* comes from a database that works, and has refused the data."""
+    return _has_name(error, _CONSTRAINTS | {"DataError"})
 
 
 def is_outage(error: BaseException) -> bool:

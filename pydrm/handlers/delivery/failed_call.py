@@ -70,6 +70,14 @@ class FailedCall:
         return self.attempt.arose is Origin.THIRD_PARTY or all(map(error_classes.blames_data, leaves(self.error)))
 
     @property
+    def may_lack_resource(self) -> bool:
+        """Whether its error blames the data, but would also result from something that has been closed or deleted."""
+        is_certain = self.attempt.arose is Origin.THIRD_PARTY or all(
+            map(error_classes.is_rejected_row, leaves(self.error))
+        )
+        return self.blames_data and not is_certain
+
+    @property
     def is_outage(self) -> bool:
         return any(map(error_classes.is_outage, leaves(self.error)))
 
