@@ -10,6 +10,7 @@ from pathlib import Path
 from prometheus_client import CollectorRegistry
 
 from pydrm import Hold, HttpPoll, Message, Resource, ResourceManager, Temporary
+from pydrm.agent.move_log import _LOSS_REASONS
 from pydrm.monitoring.instruments import OTHERS, Histogram, Tally
 from tests.monitoring.scraping import promtool, read_until, values
 
@@ -82,6 +83,23 @@ def test_a_node_that_does_not_run_says_that_it_has_no_lease():
 
     assert read["pydrm_has_lease"] == read["pydrm_has_majority"] == read["pydrm_is_impaired"] == 0
     assert not any(name.startswith("pydrm_cluster") for name in read)
+
+
+def test_counters_with_fixed_labels_start_at_zero():
+    """Prometheus' `increase` misses the count with which a series appears."""
+    drm = ResourceManager(cluster="orders", node="a")
+    # A move after an exit is counted as a failover.
+    expected = {f"pydrm_moves_total {reason}": 0 for reason in _LOSS_REASONS if reason != "exit"}
+    expected |= {"pydrm_reconnects_total others": 0, "pydrm_refusals_total others": 0}
+
+    async def run() -> list[dict[str, float]]:
+        before_start = values((await drm.probes().answer("/metrics")).body)
+        async with drm:
+            return [before_start, values((await drm.probes().answer("/metrics")).body)]
+
+    for read in asyncio.run(run()):
+        counters = ("pydrm_moves", "pydrm_reconnects", "pydrm_refusals")
+        assert {name: value for name, value in read.items() if name.startswith(counters)} == expected
 
 
 def test_metrics_pass_promtool():

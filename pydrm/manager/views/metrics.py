@@ -10,8 +10,10 @@ from pydrm.manager.lifecycle.node import RunningNode
 from pydrm.manager.views.event_store import event_store_of
 from pydrm.manager.views.failing import failing_summary, longest_failures_s
 from pydrm.manager.views.rows import held_counts, node_rows, resource_counts
-from pydrm.monitoring.instruments import Histogram
+from pydrm.monitoring.instruments import OTHERS, Histogram
 from pydrm.monitoring.sample import ClusterReading, Reading
+
+_MOVE_REASONS = ("failover", "stop", "restart", "drain", "hand", "balance", "failures", "force", "new definition")
 
 
 def reading_of(config: Config, node: RunningNode | None, counts: Counts, *, now: float) -> Reading:
@@ -34,6 +36,9 @@ def reading_of(config: Config, node: RunningNode | None, counts: Counts, *, now:
         "cut off": counts.cut_off_entries,
         "discarded": counts.discarded_messages,
     }
+    moves = node.supervisor.moves.taken.by_label() if node is not None else {}
+    reconnects = node.agent.limiter.reconnects.by_label() if node is not None else {}
+    rejections = node.agent.limiter.rate_limits.rejections.by_label() if node is not None else {}
     return Reading(
         cluster=config.cluster,
         node=config.node,
@@ -47,9 +52,10 @@ def reading_of(config: Config, node: RunningNode | None, counts: Counts, *, now:
         else {},
         left_running=node.agent.leftovers.resources if node is not None else 0,
         largest_backlog=node.agent.handles.largest_backlog() if node is not None else None,
-        moves=node.supervisor.moves.taken.by_label() if node is not None else {},
-        reconnects=node.agent.limiter.reconnects.by_label() if node is not None else {},
-        rejections=node.agent.limiter.rate_limits.rejections.by_label() if node is not None else {},
+        # Prometheus' `increase` misses the count with which a series appears, so the fixed labels start at 0.
+        moves=dict.fromkeys(_MOVE_REASONS, 0) | moves,
+        reconnects={OTHERS: 0} | reconnects,
+        rejections={OTHERS: 0} | rejections,
         callback_failures=counts.callback_failures,
         lost_messages=lost,
         elections_won=status.elections_won if status is not None else 0,
