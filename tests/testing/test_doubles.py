@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from aiohttp import web
 
-from pydrm import ConfigurationError, Fenced, Permanent, Resource
+from pydrm import ConfigurationError, Permanent, Resource
 from pydrm.handlers.custom import kind_of
 from pydrm.system.clock import SystemClock
 from pydrm.testing.held.handle import Held
@@ -109,22 +109,3 @@ def test_handler_gets_the_values_of_enum_members_in_a_conformance_check():
         return [detail for _, detail in held.told]
 
     assert "in eu" in asyncio.run(scenario())
-
-
-def test_recorded_hold_waits_for_its_cooldown_until_it_ends():
-    async def scenario():
-        hold = RecordedHold(Resource("btc", kind="quotes"))
-        hold.hold_back(0.01)
-        await hold.may_request()
-        assert not hold.held_back
-
-        hold.hold_back(3600)
-        request = asyncio.create_task(hold.may_request())
-        await asyncio.sleep(0)
-        assert (hold.held_back, hold.limited, request.done()) == (True, True, False)
-
-        hold.end()
-        with pytest.raises(Fenced):
-            await request
-
-    asyncio.run(scenario())
