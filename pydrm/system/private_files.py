@@ -16,6 +16,9 @@ _DATA_FILE = re.compile(
     r"(lock|identity\.json|upgrade\.json|journal-\d{20}|snapshot-\d{20}-\d+)(\.new)?( \(deleted\))?"
 )
 
+# Where an identical replica keeps the files that it had before a fresh start.
+_ARCHIVES = "former*/"
+
 # proc(5), wherever it is mounted.
 _PROCESS_FILE = re.compile(r"/\d+/(environ|mem)\Z")
 
@@ -61,7 +64,7 @@ def _described(real: Path, status: os.stat_result) -> str:
             return f"the node's {name}"
     if status.st_nlink > 1 or _DATA_FILE.fullmatch(real.name.lower()):
         for directory in _data_dirs.copy():
-            if _is_data_file(directory, real, status):
+            if any(_is_data_file(folder, real, status) for folder in (directory, *directory.glob(_ARCHIVES))):
                 return "one of the node's own files in data_dir"
     return ""
 

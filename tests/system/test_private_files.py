@@ -86,6 +86,17 @@ def test_links_to_private_files_are_rejected(tmp_path: Path, name: str) -> None:
     assert read_reference(f"file:{written(tmp_path / name)}") == "content"
 
 
+@pytest.mark.parametrize("folder", ["former", "former-2"])
+def test_files_from_before_a_fresh_start_are_private(tmp_path: Path, folder: str) -> None:
+    (archive := tmp_path / "data" / folder).mkdir(parents=True)
+    protect_data_dir(tmp_path / "data")
+    (tmp_path / "hard").hardlink_to(written(archive / "identity.json"))
+
+    assert NEVER in private_problem(archive / "identity.json")
+    assert NEVER in private_problem(tmp_path / "hard")
+    assert private_problem(written(archive / "notes.txt")) == ""
+
+
 def test_file_source_cannot_read_a_private_file_without_any_setting(tmp_path: Path) -> None:
     protect(tls_key=written(tmp_path / "key"))
 
