@@ -29,7 +29,7 @@ from collections.abc import Iterator, Mapping
 import msgspec
 
 from pydrm.core.state.records.assignments import Assignment, Condition, Holder, Phase
-from pydrm.core.state.records.definitions import Record
+from pydrm.core.state.records.definitions import Record, SuspensionCause
 from pydrm.core.state.records.nodes import Incarnation
 
 
@@ -53,8 +53,8 @@ class HandleStage(enum.Enum):
 class Ending(enum.Enum):
     """What follows the graceful close of a handle."""
 
-    SUSPENSION = "suspension"  # the resource is paused, quarantined or removed
-    HANDOFF = "handoff"  # it is opened again, here or on another node
+    DISCARD = "discard"  # the resource is removed, or quarantined, perhaps because its callback blocks the event loop
+    HANDOFF = "handoff"  # it is opened again, here or on another node, now or after a pause
     OVERLAP = "overlap"  # the next holder has opened it already
 
 
@@ -93,8 +93,10 @@ def _desired(assignment: Assignment, claim: Holder, record: Record) -> Desired:
 
 def ending_of(assignment: Assignment | None, record: Record | None, token: int) -> Ending:
     """Return what follows if the handle of *token* is closed now."""
-    if assignment is None or record is None or record.suspension is not None or assignment.phase is Phase.REMOVING:
-        return Ending.SUSPENSION
+    if assignment is None or record is None or assignment.phase is Phase.REMOVING:
+        return Ending.DISCARD
+    if record.suspension is not None:
+        return Ending.HANDOFF if record.suspension.cause is SuspensionCause.PAUSED else Ending.DISCARD
     target = assignment.target
     overlaps = target is not None and target.token != token and target.condition is Condition.OPEN
     return Ending.OVERLAP if overlaps else Ending.HANDOFF

@@ -1,10 +1,11 @@
 """The agent's action for each combination of desired state and handle stage."""
 
 import pytest
+from msgspec.structs import replace
 
-from pydrm.agent.reconcile import Action, ActionType, Desired, HandleStage, desired, reconcile
+from pydrm.agent.reconcile import Action, ActionType, Desired, Ending, HandleStage, desired, ending_of, reconcile
 from pydrm.core.state.records.assignments import Assignment, Holder, Phase
-from pydrm.core.state.records.definitions import Definition, Record
+from pydrm.core.state.records.definitions import Definition, Record, Suspension, SuspensionCause
 
 ME = ("a", 3)
 RECORD = Record(Definition("r1", "websocket", b""), revision=5)
@@ -113,3 +114,12 @@ def test_with_overlap_the_new_definition_is_opened_beside_the_old_one() -> None:
     wanted = desired(assignment(Phase.OPENING, mine(7, revision=4), mine(8)), RECORD, ME)
 
     assert actions(wanted, {7: HandleStage.LIVE}) == [Action(ActionType.OPEN, 8)]
+
+
+@pytest.mark.parametrize(
+    ("cause", "ending"), [(SuspensionCause.PAUSED, Ending.HANDOFF), (SuspensionCause.QUARANTINED, Ending.DISCARD)]
+)
+def test_pause_delivers_the_queue_unlike_a_quarantine(cause: SuspensionCause, ending: Ending) -> None:
+    record = replace(RECORD, suspension=Suspension(cause, "", 1))
+
+    assert ending_of(assignment(Phase.RELEASING, mine(7)), record, 7) is ending

@@ -88,12 +88,13 @@ export const retryWebhook = ({ id }) => confirm({
   },
 });
 
-/** Say which messages a pause drops, by a row of /v1/activity, or return "" if none are queued. */
+/** Say which messages a pause may drop, by a row of /v1/activity, or return "" if none are queued. */
 function describeDrop({ messages, backlog }) {
   const hasHolderAnswered = messages != null;
   if (hasHolderAnswered && !backlog) return "";
-  const queued = hasHolderAnswered ? `the ${counted(backlog, "message")}` : "any messages that are";
-  return `This drops ${queued} queued for its callback. They are lost unless the feed resumes from a checkpoint.`;
+  const queued = hasHolderAnswered ? `the ${counted(backlog, "queued message")}` : "any queued messages";
+  return `Its callback only gets a few seconds for ${queued}. ` +
+    "Those that remain are lost, unless the feed resumes from a checkpoint.";
 }
 
 /** Drain a node, and `report` what is left while the dialog is open. Return the resources that cannot leave. */

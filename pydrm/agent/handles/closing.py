@@ -95,10 +95,10 @@ async def finish_work(hold: Hold, deadlines: Deadlines, ending: Ending, show: Ca
     """
     Take steps 2 to 5, and return the seconds that are left for step 6. Call *show* with a detail if a hook is slow.
 
-    Unless the *ending* is a suspension, the queued messages that might be lost are delivered.
+    Unless the *ending* is `DISCARD`, the queued messages that might be lost are delivered.
     """
     running, clock = hold._calls, hold._clock
-    if ending is not Ending.SUSPENSION and not running.is_closing:
+    if ending is not Ending.DISCARD and not running.is_closing:
         await _work_off(hold, deadlines, ending)
 
     now = clock.now()
@@ -106,7 +106,7 @@ async def finish_work(hold: Hold, deadlines: Deadlines, ending: Ending, show: Ca
     running.close()
     if ending is Ending.OVERLAP:
         await running.feed.wait_for_pause(now + queue_s)
-    if ending is not Ending.SUSPENSION:
+    if ending is not Ending.DISCARD:
         running.drain(now + queue_s, overlaps=ending is Ending.OVERLAP)
 
     await _finish_hooks(hold, deadlines, show)

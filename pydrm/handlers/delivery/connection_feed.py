@@ -1,10 +1,10 @@
 """
 `ConnectionFeed`: a `Consumer` with a queue. It decides what becomes of the queued messages when the connection ends.
 
-    the connection ends for         its messages are
-    a reconnect or `max_age`        all delivered, as far as possible while it is still open
-    a move, a change or a stop      delivered for some seconds, unless the app has arranged to resume from a checkpoint
-    anything else on this node      dropped
+    the connection ends for              its messages are
+    a reconnect or `max_age`             all delivered, as far as possible while it is still open
+    a move, a change, a pause or a stop  delivered for some seconds, unless the app resumes from a checkpoint
+    anything else on this node           dropped
 
 Event ids don't count as such a checkpoint, because many servers send them but never resume.
 

@@ -31,7 +31,7 @@ async def test_messages_that_arrive_behind_a_stuck_callback_are_counted(cluster,
     await feed.send(range(1, 10))
 
     await feed.drm.pause("r")
-    await asyncio.sleep(5)
+    await asyncio.sleep(10)
 
     assert (feed.started, feed.handled, feed.dropped) == ([0], [], 10)
     assert intercepted == ([*range(10)] if fields else [])

@@ -111,11 +111,11 @@ async def test_invalid_messages_take_turns(cluster, kind, fields, monkeypatch):
 
 @pytest.mark.parametrize("callback", ["retry", "batch"])
 @with_cluster
-async def test_pause_during_their_turns_counts_each_message_once(cluster, callback, monkeypatch):
+async def test_removal_during_their_turns_counts_each_message_once(cluster, callback, monkeypatch):
     node = await SlowToSkip(cluster, "websocket", monkeypatch).start(on_message=callback)
     await node.send([b"{"] * 500)
 
-    await node.drm.pause("r")
+    await node.drm.remove("r")
     await asyncio.sleep(10)
 
     assert 0 < node.dropped < node.lost == 500

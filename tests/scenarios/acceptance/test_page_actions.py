@@ -67,14 +67,14 @@ def test_drain_is_followed_until_the_node_is_empty(node, page):
 @pytest.mark.parametrize(
     ("kind", "backlog", "rate", "warning"),
     [
-        ("websocket", 15, 1.0, ["This drops the 15 messages queued for its callback"]),
-        ("websocket", None, None, ["This drops any messages that are queued for its callback"]),
+        ("websocket", 15, 1.0, ["Its callback only gets a few seconds for the 15 queued messages"]),
+        ("websocket", None, None, ["Its callback only gets a few seconds for any queued messages"]),
         ("websocket", 0, 1.0, []),
         ("http_poll", None, 1.0, []),
         ("redis_stream", 15, 1.0, []),
     ],
 )
-def test_pause_says_how_many_queued_messages_it_drops(node, page, kind, backlog, rate, warning):
+def test_pause_says_how_many_queued_messages_it_may_drop(node, page, kind, backlog, rate, warning):
     manager, url = node
     manager.kept, manager.backlogs, manager.rates = {"btc": Resource("btc", kind=kind)}, {"btc": backlog}, {"btc": rate}
     page.goto(f"{url}/#resource=btc")
