@@ -41,8 +41,6 @@ class RunningWork(msgspec.Struct, gc=False):
         buffer: The messages of a live feed that wait in memory. They outlive the run.
         repeat: Set while the running callback has a message that has failed or is buffered.
         blamed_errors: The kinds of error that only some messages have caused.
-        is_cleaned_up: Whether a generator hook or a custom handler has begun to close what a callback may need, and the
-            resource has not opened since.
         is_released: Whether the hold is ending, and the buffer with it.
         has_stopped_buffer: Whether the release has given the buffer all its time.
         callback_task: The task in which a message callback is running, or None. They run one at a time.
@@ -62,7 +60,6 @@ class RunningWork(msgspec.Struct, gc=False):
     buffer: BufferedMessages = NO_BUFFER
     repeat: Repeat | None = None
     blamed_errors: frozenset[Hashable] = frozenset()
-    is_cleaned_up: bool = False
     is_released: bool = False
     has_stopped_buffer: bool = False
     callback_task: asyncio.Task[Any] | None = None
@@ -76,6 +73,7 @@ class RunningWork(msgspec.Struct, gc=False):
     _buffer_drains_until: float = -inf
     _buffer_pauses: int = 0
     _repeats_hook: bool = False
+    _cleaned_up_at: float = inf
     # When the running hook or method of a source began.
     _hook_began_at: float | None = None
     # The number of calls that have a thread or wait for one.
@@ -115,6 +113,11 @@ class RunningWork(msgspec.Struct, gc=False):
         if self._buffer_pauses:
             return False
         return not self.stops_messages or self.clock.now() < self._buffer_drains_until
+
+    @property
+    def is_cleaned_up(self) -> bool:
+        """Whether a generator hook or a custom handler may have closed something that a callback needs."""
+        return self._cleaned_up_at < inf
 
     @property
     def has_more(self) -> bool:
@@ -228,11 +231,17 @@ class RunningWork(msgspec.Struct, gc=False):
             took_s = self.clock.now() - self.callback_began_at if self.is_running else 0.0
             await self.until(lambda: not self.buffer.is_calling, self.patience_s - took_s)
 
-    def cleanup_begins(self) -> None:
-        self.is_cleaned_up = True
+    def cleans_up(self) -> None:
+        """Record that the cleanup of a generator hook or a custom handler begins, or has ended."""
+        self._cleaned_up_at = self.clock.now()
 
     def resource_opens(self) -> None:
-        self.is_cleaned_up = False
+        self._cleaned_up_at = inf
+
+    def callback_worked(self) -> None:
+        """Record that the latest callback has succeeded with I/O. If it began after a cleanup, it lacks nothing."""
+        if self.callback_began_at > self._cleaned_up_at:
+            self._cleaned_up_at = inf
 
     def repeat_hook(self) -> None:
         """Record that the next connection only opens so that its hook runs after the buffered messages."""

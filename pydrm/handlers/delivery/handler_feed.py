@@ -244,7 +244,7 @@ class HandlerFeed(Feed):
         if self.is_stopping:
             return
         self._stopping.set()
-        self._running.cleanup_begins()
+        self._running.cleans_up()
         if self._closes_first:
             self._loop.call_later(CLOSE_FIRST_PART * self._handle.close_timeout_s, self._close_if_overdue)
         else:
@@ -255,7 +255,7 @@ class HandlerFeed(Feed):
 
     async def finish_calls(self, timeout_s: float) -> None:
         self._stopping.set()
-        self._running.cleanup_begins()
+        self._running.cleans_up()
         self._let_calls_raise()
         try:
             await asyncio.sleep(0)  # the SDK may have just created a task for a message

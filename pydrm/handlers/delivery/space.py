@@ -16,7 +16,7 @@ SPACE_BYTES = 64 * 2**20
 FEED_BYTES = 2**20
 SPACE_BYTES_MAX = 256 * 2**20
 
-# The memory of a buffered message, besides its data. For a websocket, tracemalloc shows 775, which malloc rounds up.
+# The memory of a buffered message, besides its data. For a websocket, tracemalloc shows 790, which malloc rounds up.
 _OVERHEAD_BYTES = 850
 # Of a longer container, only so many items are measured.
 _SAMPLE = 16

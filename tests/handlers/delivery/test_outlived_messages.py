@@ -1,11 +1,13 @@
 """A live feed's messages that still wait when their connection ends, on whole nodes in virtual time."""
 
 import asyncio
+from random import Random
 
 import pytest
 
 import pydrm
 from pydrm import Resource
+from pydrm.handlers.delivery.live_feeds import Rounds
 from tests.handlers.delivery.feed import JsonFeed
 from tests.scenarios.built_in_kinds.cluster import with_cluster
 
@@ -138,6 +140,45 @@ async def test_messages_wait_for_the_next_hook_to_open_what_they_need(cluster, s
     assert (database.rows, failures(feed)) == (FORTY, 0)
 
 
+@pytest.mark.parametrize("order", ["delete, then wait", "wait, then delete"])
+@with_cluster
+async def test_messages_wait_if_a_failed_task_ends_the_generator(cluster, order):
+    database, clients = Database(write_s=0.07), {}
+
+    async def ping(socket):
+        while True:
+            await asyncio.sleep(0.5)
+            await socket.send("1")
+
+    async def hook(connect):
+        socket, clients["client"] = await connect.open(), Client(database)
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                pinging = tasks.create_task(ping(socket))
+                yield
+                pinging.cancel()
+        finally:
+            await asyncio.sleep(0.5 * (order == "wait, then delete"))
+            del clients["client"]
+            if order == "delete, then wait":
+                await asyncio.sleep(0.5)
+
+    async def store(message):
+        await clients["client"].write(message.data)
+
+    feed = await start(cluster, store, hook)
+    database.is_down = True
+    await feed.send(FORTY)
+    await asyncio.sleep(1)
+    database.is_down = False
+    await database.until_stored(0)
+
+    feed.connections[0].abort()
+
+    await asyncio.sleep(15)
+    assert (database.rows, failures(feed)) == (FORTY, 0)
+
+
 @with_cluster
 async def test_messages_wait_for_the_next_run_of_a_custom_handler(cluster):
     database, clients, batches = Database(), {}, [FORTY, []]
@@ -171,7 +212,7 @@ async def test_messages_wait_for_the_next_run_of_a_custom_handler(cluster):
 
 
 @with_cluster
-async def test_bad_messages_between_two_hooks_cost_no_second_reconnect(cluster):
+async def test_bad_messages_are_dropped_at_once_if_the_callback_works_without_its_hook(cluster):
     database = Database()
 
     async def hook(connect):
@@ -180,7 +221,7 @@ async def test_bad_messages_between_two_hooks_cost_no_second_reconnect(cluster):
 
     feed = await start(cluster, database.store, hook, give_up_after=0)
     database.rows, database.is_down = [], True
-    await feed.send([BAD, 0, BAD, BAD, BAD, 1])
+    await feed.send([0, BAD, BAD, BAD, 1, BAD])
     await asyncio.sleep(15)
 
     feed.connections[0].abort()
@@ -192,11 +233,69 @@ async def test_bad_messages_between_two_hooks_cost_no_second_reconnect(cluster):
 
 
 @with_cluster
+async def test_outage_behind_a_bad_message_between_two_hooks_loses_nothing(cluster):
+    database, back_at = Database(), cluster.clock.now() + 38
+
+    async def store(message):
+        if message.data != BAD and cluster.clock.now() < back_at:
+            await asyncio.sleep(5)
+            raise TimeoutError
+        if message.data == BAD:
+            raise ConnectionError if len(hooks) < 2 else KeyError
+        await database.write(message.data)
+
+    async def hook(connect):
+        hooks.append("opened")
+        yield
+        hooks.append("closed")
+
+    hooks = []
+    feed = await start(cluster, store, hook)
+    await feed.send([BAD, *FORTY])
+    await asyncio.sleep(15)
+
+    feed.connections[0].abort()
+
+    await asyncio.sleep(6)
+    assert len(feed.connections) == 2
+    await asyncio.sleep(40)
+    assert database.rows == FORTY
+
+
+@with_cluster
+async def test_call_that_times_out_gets_no_last_retry_before_state_is_closed(cluster):
+    calls = []
+
+    async def store(message):
+        calls.append("call")
+        await asyncio.sleep(2)
+        calls.append("failed")
+        raise TimeoutError
+
+    async def hook(connect):
+        connect.state["orders"] = {}
+        calls.append("hook")
+        yield
+
+    feed = await start(cluster, store, hook)
+    await feed.send([0])
+    await asyncio.sleep(10)
+    while calls[-1] != "failed":
+        await asyncio.sleep(0.1)
+    calls.clear()
+
+    feed.connections[0].abort()
+
+    await asyncio.sleep(5)
+    assert calls[:3] == ["call", "failed", "hook"]
+
+
+@with_cluster
 async def test_messages_whose_state_is_closed_do_not_stall_the_next_connection(cluster):
     app = App(database := Database(), "state")
     feed = await start(cluster, app.store, app.hook)
     database.is_down = True
-    await feed.send(range(100, 400))
+    await feed.send([one for number in range(100, 400) for one in (number, HEARTBEAT)])
     await asyncio.sleep(3)
     feed.connections[0].abort()
     await asyncio.sleep(3)
@@ -208,19 +307,19 @@ async def test_messages_whose_state_is_closed_do_not_stall_the_next_connection(c
     assert (database.rows, failures(feed)) == (FORTY, 300)
 
 
-@pytest.mark.parametrize(("has_state", "awaits"), [(False, False), (True, True)])
+@pytest.mark.parametrize("unlike", ["no state", "with I/O", "same error"])
 @with_cluster
-async def test_probes_stay_short_if_nothing_was_closed(cluster, has_state, awaits):
+async def test_probes_stay_short_if_nothing_seems_closed(cluster, unlike):
     calls = []
 
     async def store(message):
         calls.append(message.data)
-        if awaits:
+        if unlike == "with I/O":
             await asyncio.sleep(0)
-        raise ConnectionError
+        raise ConnectionError if unlike == "same error" or len(feed.connections) == 1 else RuntimeError
 
     async def hook(connect):
-        connect.state.update({"orders": {}} if has_state else {})
+        connect.state.update({} if unlike == "no state" else {"orders": {}})
         yield
 
     feed = await start(cluster, store, hook)
@@ -232,6 +331,16 @@ async def test_probes_stay_short_if_nothing_was_closed(cluster, has_state, await
 
     await asyncio.sleep(125)
     assert set(calls) == {0, 1}
+
+
+@pytest.mark.parametrize(("call_s", "goes_on"), [(0.0005, True), (0.1, False)])
+def test_only_fast_calls_pass_a_closed_client(call_s, goes_on):
+    rounds = Rounds(Random(0), 0.0, patience_s=30.0)
+    rounds.oldest_failed(30.0, 0.0, did_work=True)
+
+    outcomes = (rounds.probe_failed(30.0 + calls * call_s, may_be_closed=True) for calls in range(1, 10_000))
+
+    assert all(outcomes) == goes_on
 
 
 # --- the wait before a hook ------------------------------------------------------------------------------------------
@@ -275,7 +384,7 @@ async def test_status_and_log_show_a_long_wait_for_the_backlog(cluster, is_gener
 
     await asyncio.sleep(4)
     text = "not connected: on_connect 'hook' waits until the previous connection's messages are handled"
-    assert text in feed.drm.resource("r")["detail"]
+    assert (feed.drm.resource("r")["state"], text in feed.drm.resource("r")["detail"]) == ("retrying", True)
     await asyncio.sleep(8)
     assert (feed.drm.resource("r")["state"], feed.drm.resource("r")["detail"]) == ("open", "")
     assert sum(text in one for one in cluster.logged("resource.retrying")) == 1
@@ -327,3 +436,21 @@ async def test_feed_moves_in_the_end_because_the_fault_may_be_local(cluster, wai
 
     row = feed.peer.resource("r")
     assert (row["holder"], row["state"], feed.dropped) == ("b", "open", 40)
+
+
+@with_cluster
+async def test_brief_connections_do_not_keep_a_feed_on_its_node(cluster):
+    async def hook(connect):
+        if connect.hold.node == "a" and database.is_down:
+            asyncio.get_running_loop().call_later(0.2, lambda: feed.connections[-1].abort())
+
+    database = Database()
+    feed = await start(cluster, database.store, hook, has_peer=True, give_up_after=2)
+    database.is_down = True
+    await feed.send(FORTY)
+    await asyncio.sleep(3)
+
+    feed.connections[0].abort()
+
+    await asyncio.sleep(40)
+    assert (feed.peer.resource("r")["holder"], feed.dropped) == ("b", 40)
