@@ -68,7 +68,7 @@ async def as_saved_by_0_9_1(drm, **changes):
     """Pause the poll, and replace its position with one that has no `filled`."""
     await drm.pause("feed")
     await asyncio.sleep(2)
-    position = {name: value for name, value in drm.get_checkpoint("feed").items() if name not in ("filled", "scope")}
+    position = {name: value for name, value in drm.get_checkpoint("feed").items() if name != "filled"}
     await drm.set_checkpoint("feed", position | changes)
 
 
@@ -165,8 +165,7 @@ async def test_changed_value_in_the_body_is_logged_once_although_the_poll_fails(
         ("params", {"next_request": "link"}, True),
         ("link", {"method": "POST"}, True),
         ("params", {"url": "http://{host}/bob?limit=100"}, True),
-        ("link", {"url": "http://{host}/?limit=200"}, True),
-        ("link", {"url": "http://{host}/?limit=100&account=bob"}, False),
+        ("link", {"url": "http://{host}/?limit=200"}, False),
     ],
     ids=str,
 )
