@@ -1,4 +1,4 @@
-"""Warnings about a budget or a cooldown that has no effect, because a resource is not in the intended group."""
+"""Warnings about a budget that has no effect, because a resource is not in the intended group."""
 
 import asyncio
 import contextvars
@@ -28,7 +28,6 @@ class UnusedBudgets:
         self._node = node
         # By host. An entry outlasts its timer, so that each budget is only checked once.
         self._checks: dict[str, asyncio.TimerHandle] = {}
-        self._has_logged_cooldown = False
 
     def assigned(self, id: str, group: str, third_party: str) -> None:
         """If the resource *id* is outside its host's budget, check later whether all others are too."""
@@ -40,13 +39,6 @@ class UnusedBudgets:
                 self._checks.pop(removed).cancel()
             call_later = asyncio.get_running_loop().call_later
             self._checks[host] = call_later(GRACE_S, self._check, host, id, context=contextvars.Context())
-
-    def cooldown_ignored(self, id: str) -> None:
-        """Warn once that `hold_back` was called for a resource without a group."""
-        if not self._has_logged_cooldown:
-            self._has_logged_cooldown = True
-            text = "hold_back has no effect, because this resource is in no group; give it a `budget` field"
-            logger.warning(text, extra=event("budget.unused", resource=id, node=self._node.name))
 
     def close(self) -> None:
         for timer in self._checks.values():

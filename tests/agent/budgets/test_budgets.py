@@ -745,7 +745,7 @@ def test_cooldown_is_capped_at_a_day_and_zero_is_ignored() -> None:
         await until(lambda: agents.is_open("r", "of-no-group"))
         for seconds in (0.0, -5.0, float("nan")):
             third.holds["r"].hold_back(seconds)
-        third.holds["of-no-group"].hold_back(10.0)
+            third.holds["of-no-group"].hold_back(seconds)
         await third.holds["r"].may_request()
         third.holds["r"].hold_back(1e12)
         await asyncio.sleep(1)

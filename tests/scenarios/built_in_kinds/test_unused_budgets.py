@@ -1,4 +1,4 @@
-"""Budgets and cooldowns only limit the resources in their group."""
+"""Budgets only limit the resources in their group."""
 
 import asyncio
 
@@ -43,21 +43,5 @@ async def test_budget_that_all_resources_of_its_host_bypass_is_logged_once(clust
         await drm.add(Resource(f"r{number}", url=url, **fields))
         await asyncio.sleep(1)
     await asyncio.sleep(65)
-
-    assert len(cluster.logged("budget.unused")) == warnings
-
-
-@pytest.mark.parametrize(("fields", "warnings"), [({}, 1), ({"budget": "exchange"}, 0), ({"budget": ""}, 0)])
-@with_cluster
-async def test_hold_back_without_a_group_is_logged_once(cluster, fields, warnings):
-    async def quotes(hold):
-        hold.ready()
-        while True:
-            hold.hold_back(1)
-            await asyncio.sleep(1)
-
-    drm = await cluster.start_node(lambda drm: drm.handler("quotes")(quotes))
-    await drm.add(*(Resource(id, kind="quotes", **fields) for id in ("btc", "eth")))
-    await asyncio.sleep(5)
 
     assert len(cluster.logged("budget.unused")) == warnings

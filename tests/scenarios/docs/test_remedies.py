@@ -217,7 +217,7 @@ async def test_dead_letter_is_listed_and_replayed(cluster, capsys):
 
 @with_and_without
 @with_cluster
-async def test_custom_handler_with_a_group_honours_retry_after(cluster, is_applied):
+async def test_custom_handler_honours_retry_after_with_or_without_a_group(cluster, is_applied):
     requests = []
 
     async def respond(request):
@@ -235,8 +235,7 @@ async def test_custom_handler_with_a_group_honours_retry_after(cluster, is_appli
     await run_on(drm, code if is_applied else code.replace(', budget="exchange"', ""), get=get)
     await asyncio.sleep(59)
 
-    assert len(requests) in ([3] if is_applied else range(100, 120))
-    assert len(cluster.logged("budget.unused")) == (0 if is_applied else 1)
+    assert len(requests) == 3
 
 
 @with_and_without
