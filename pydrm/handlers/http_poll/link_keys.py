@@ -1,16 +1,25 @@
 """
-API keys that a server repeats in its links. Pure.
+API keys and accounts that a server repeats in its links. Pure.
 
 A link replaces the query of the poll's URL. So after a rotation, a saved link would keep sending the former key, even
 to a new host. A parameter counts as a *repeated key* if it has the name of a credential, and had the same value in the
 poll's URL when the link was saved. The name alone isn't enough, because "page_token" is a cursor. Nor is the value,
 because the link of a quiet feed may still have the initial `since`.
+
+A parameter that is named like an account is recorded in the same way. If that changes, the link is of another feed.
 """
 
+import re
 from collections.abc import Collection, Iterable
 from urllib.parse import parse_qs, unquote_plus, urlsplit, urlunsplit
 
 from pydrm.text.credentials import keywords_in
+
+# An unknown name may be that of a signature or a date, whose change must not cost the position.
+_ACCOUNT = re.compile(
+    r"(?i)(account|customer|tenant|user|owner|org|organi[sz]ation|workspace|team|project|shop|store|merchant)"
+    r"[-_]?(id|name)?"
+)
 
 
 def repeated_keys(base: str, links: Iterable[str]) -> tuple[str, ...]:
@@ -19,8 +28,13 @@ def repeated_keys(base: str, links: Iterable[str]) -> tuple[str, ...]:
     if not linked:
         return ()
     given = parse_qs(urlsplit(base).query)
-    keys = {name: values for name, values in given.items() if keywords_in(name) and len(values) == 1}
-    return tuple(name for name, values in keys.items() if {*linked.get(name, ())} == {*values})
+    keys = {name: values for name, values in given.items() if keywords_in(name) or _ACCOUNT.fullmatch(name)}
+    return tuple(name for name, values in keys.items() if len(values) == 1 and {*linked.get(name, ())} == {*values})
+
+
+def names_other_account(base: str, link: str, names: Collection[str]) -> bool:
+    """Return whether one of the repeated keys *names* is an account that *link* and the URL *base* disagree on."""
+    return with_keys_of(base, link, [name for name in names if _ACCOUNT.fullmatch(name)]) != link
 
 
 def with_keys_of(base: str, link: str, names: Collection[str]) -> str:
