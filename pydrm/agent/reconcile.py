@@ -54,7 +54,8 @@ class Ending(enum.Enum):
     """What follows the graceful close of a handle."""
 
     DISCARD = "discard"  # the resource is removed, or quarantined, perhaps because its callback blocks the event loop
-    HANDOFF = "handoff"  # it is opened again, here or on another node, now or after a pause
+    PAUSE = "pause"  # a handoff if its callback works; see `Handle.end`
+    HANDOFF = "handoff"  # it is opened again, here or on another node
     OVERLAP = "overlap"  # the next holder has opened it already
 
 
@@ -96,7 +97,7 @@ def ending_of(assignment: Assignment | None, record: Record | None, token: int) 
     if assignment is None or record is None or assignment.phase is Phase.REMOVING:
         return Ending.DISCARD
     if record.suspension is not None:
-        return Ending.HANDOFF if record.suspension.cause is SuspensionCause.PAUSED else Ending.DISCARD
+        return Ending.PAUSE if record.suspension.cause is SuspensionCause.PAUSED else Ending.DISCARD
     target = assignment.target
     overlaps = target is not None and target.token != token and target.condition is Condition.OPEN
     return Ending.OVERLAP if overlaps else Ending.HANDOFF

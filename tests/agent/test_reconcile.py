@@ -117,7 +117,7 @@ def test_with_overlap_the_new_definition_is_opened_beside_the_old_one() -> None:
 
 
 @pytest.mark.parametrize(
-    ("cause", "ending"), [(SuspensionCause.PAUSED, Ending.HANDOFF), (SuspensionCause.QUARANTINED, Ending.DISCARD)]
+    ("cause", "ending"), [(SuspensionCause.PAUSED, Ending.PAUSE), (SuspensionCause.QUARANTINED, Ending.DISCARD)]
 )
 def test_pause_delivers_the_queue_unlike_a_quarantine(cause: SuspensionCause, ending: Ending) -> None:
     record = replace(RECORD, suspension=Suspension(cause, "", 1))

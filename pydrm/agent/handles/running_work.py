@@ -73,6 +73,7 @@ class RunningWork(msgspec.Struct, gc=False):
     _buffer_drains_until: float = -inf
     _buffer_pauses: int = 0
     _repeats_hook: bool = False
+    _pauses_itself: bool = False
     _cleaned_up_at: float = inf
     # When the running hook or method of a source began.
     _hook_began_at: float | None = None
@@ -118,6 +119,12 @@ class RunningWork(msgspec.Struct, gc=False):
     def is_cleaned_up(self) -> bool:
         """Whether a generator hook or a custom handler may have closed something that a callback needs."""
         return self._cleaned_up_at < inf
+
+    @property
+    def delivers_before_pause(self) -> bool:
+        """Whether a pause delivers the queue. Not if it is meant to end a stall, or the callback has asked for it."""
+        is_hung = self.is_running and self.clock.now() - self.callback_began_at >= self.patience_s
+        return not (self._pauses_itself or self.is_retrying or self.buffer.is_failing or is_hung)
 
     @property
     def has_more(self) -> bool:
@@ -255,6 +262,10 @@ class RunningWork(msgspec.Struct, gc=False):
     def blame(self, kind: Hashable) -> None:
         """Record that errors of *kind* have cost a message, although a later one has worked."""
         self.blamed_errors |= {kind}
+
+    def pause_requested(self) -> None:
+        """Record that the resource's own code has called `pause` for it."""
+        self._pauses_itself = True
 
     def release_begins(self) -> None:
         self.is_released = True

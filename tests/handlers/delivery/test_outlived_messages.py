@@ -268,7 +268,7 @@ async def test_call_that_times_out_gets_no_last_retry_before_state_is_closed(clu
 
     async def store(message):
         calls.append("call")
-        await asyncio.sleep(2)
+        await asyncio.sleep(3)
         calls.append("failed")
         raise TimeoutError
 
@@ -288,6 +288,7 @@ async def test_call_that_times_out_gets_no_last_retry_before_state_is_closed(clu
 
     await asyncio.sleep(5)
     assert calls[:3] == ["call", "failed", "hook"]
+    assert "not connected" not in str(cluster.logged("resource.retrying"))
 
 
 @with_cluster
@@ -305,6 +306,8 @@ async def test_messages_whose_state_is_closed_do_not_stall_the_next_connection(c
 
     await asyncio.sleep(120)
     assert (database.rows, failures(feed)) == (FORTY, 300)
+    [warning] = cluster.logged("message.lost")
+    assert warning.startswith("lost 300 messages: the callback kept raising RuntimeError, but a later message")
 
 
 @pytest.mark.parametrize("unlike", ["no state", "with I/O", "same error"])
@@ -413,6 +416,7 @@ async def lose_connection(cluster, waited_s, down_s, error=ConnectionError, **op
 @with_cluster
 async def test_feed_stays_for_its_messages_while_its_hook_fails(cluster):
     feed, database = await lose_connection(cluster, waited_s=10, down_s=25, give_up_after=2)
+    assert "a move would drop its waiting messages" in feed.drm.resource("r")["detail"]
 
     database.is_down = False
 
