@@ -6,11 +6,11 @@ to a new host. A parameter counts as a *repeated key* if it has the name of a cr
 poll's URL when the link was saved. The name alone isn't enough, because "page_token" is a cursor. Nor is the value,
 because the link of a quiet feed may still have the initial `since`.
 
-A parameter that is named like an account is recorded in the same way. If that changes, the link is of another feed.
+A *repeated account* is found in the same way. It is never replaced, because the link's cursor belongs to that account.
 """
 
 import re
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from urllib.parse import parse_qs, unquote_plus, urlsplit, urlunsplit
 
 from pydrm.text.credentials import keywords_in
@@ -24,17 +24,12 @@ _ACCOUNT = re.compile(
 
 def repeated_keys(base: str, links: Iterable[str]) -> tuple[str, ...]:
     """Return the names of the keys in the URL *base* that *links* repeat. None of them may have another value."""
-    linked = parse_qs("&".join(urlsplit(link).query for link in links))
-    if not linked:
-        return ()
-    given = parse_qs(urlsplit(base).query)
-    keys = {name: values for name, values in given.items() if keywords_in(name) or _ACCOUNT.fullmatch(name)}
-    return tuple(name for name, values in keys.items() if len(values) == 1 and {*linked.get(name, ())} == {*values})
+    return _repeated(base, links, keywords_in)
 
 
-def names_other_account(base: str, link: str, names: Collection[str]) -> bool:
-    """Return whether one of the repeated keys *names* is an account that *link* and the URL *base* disagree on."""
-    return with_keys_of(base, link, [name for name in names if _ACCOUNT.fullmatch(name)]) != link
+def repeated_accounts(base: str, links: Iterable[str]) -> tuple[str, ...]:
+    """Like `repeated_keys`, for the parameters that are named like an account."""
+    return _repeated(base, links, _ACCOUNT.fullmatch)
 
 
 def with_keys_of(base: str, link: str, names: Collection[str]) -> str:
@@ -47,6 +42,15 @@ def with_keys_of(base: str, link: str, names: Collection[str]) -> str:
             pairs = [current if _is_outdated(pair, name, value) else pair for pair in pairs]
     query = "&".join(pairs)
     return link if query == parts.query else urlunsplit(parts._replace(query=query))
+
+
+def _repeated(base: str, links: Iterable[str], is_wanted: Callable[[str], object]) -> tuple[str, ...]:
+    linked = parse_qs("&".join(urlsplit(link).query for link in links))
+    if not linked:
+        return ()
+    given = parse_qs(urlsplit(base).query)
+    wanted = {name: values for name, values in given.items() if is_wanted(name) and len(values) == 1}
+    return tuple(name for name, values in wanted.items() if {*linked.get(name, ())} == {*values})
 
 
 def _is_outdated(pair: str, name: str, value: str) -> bool:

@@ -1,11 +1,13 @@
 """What a changed value in a poll's URL does to its saved link."""
 
 import asyncio
+import json
 
 import pytest
 from aiohttp import web
 
 from pydrm import HttpPoll
+from pydrm.handlers.http_poll.position import PollPosition
 from tests.scenarios.built_in_kinds.cluster import with_cluster
 
 FOLLOWS = {"next_request": "follow"}
@@ -33,13 +35,26 @@ async def change_value(cluster, url, link, fields):
     return asked[0]
 
 
-@pytest.mark.parametrize(("name", "fields"), [("account", FOLLOWS), ("tenantId", FOLLOWS), ("account", PAGES)])
+@pytest.mark.parametrize("name", ["account", "tenantId"])
 @with_cluster
-async def test_link_of_another_account_is_discarded(cluster, name, fields):
-    asked = await change_value(cluster, f"/e?{name}={{v}}", "{}&at=3", fields)
+async def test_link_of_another_account_is_discarded(cluster, name):
+    asked = await change_value(cluster, f"/e?{name}={{v}}", "{}&at=3", FOLLOWS)
 
     assert (asked, cluster.logged("stream.position_kept")) == (f"/e?{name}=bob", [])
     assert len(cluster.logged("poll.restarted")) == 1
+
+
+@with_cluster
+async def test_next_page_of_another_account_is_not_requested(cluster):
+    assert await change_value(cluster, "/e?account={v}", "{}&at=3", PAGES) == "/e?account=bob"
+
+
+def test_cursor_is_never_sent_with_another_account():
+    saved = PollPosition("", 0.0, 0.0, target=json.dumps(["?account=ann&at=3", {}])).to_json("http://h/e?account=ann")
+
+    adapted = PollPosition.read(saved).adapted("http://h/e?account=bob", "")
+
+    assert ("keys" in saved, saved["accounts"], "account=ann" in adapted.target) == (False, ["account"], True)
 
 
 @pytest.mark.parametrize(
