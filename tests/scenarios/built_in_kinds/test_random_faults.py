@@ -50,16 +50,20 @@ def test_long_and_partial_faults(seed):
 @pytest.mark.parametrize(
     ("plant", "violation"),
     [
-        (lambda lost, hold, counts, logger, **_: None, "lost the messages .* silently"),
+        (lambda lost, hold, counts, logger, **_: None, "lost the messages"),
         (lambda lost, hold, counts, logger, **_: setattr(counts, "dropped_messages", 10**6), "has not logged"),
     ],
     ids=["not counted", "not logged"],
 )
 def test_silent_loss_is_found(monkeypatch, plant, violation):
-    monkeypatch.setattr(connection_feed, "record_loss", plant)
+    with losses.counters_by_resource() as counted:
+        assert run(remove_with_a_queue, counted) == []
 
-    with pytest.raises(AssertionError, match=violation):
-        check(seed=0, copies=1, rounds=6)
+    monkeypatch.setattr(connection_feed, "record_loss", plant)
+    with losses.counters_by_resource() as counted:
+        [found] = run(remove_with_a_queue, counted)
+
+    assert violation in found
 
 
 @pytest.mark.slow
@@ -73,6 +77,26 @@ def test_silent_loss_of_a_batch_is_found(monkeypatch):
         [violation] = run(stop_during_an_outage, counted)
 
     assert "lost the messages" in violation
+
+
+async def remove_with_a_queue(cluster, counted):
+    """Return the violations of a live feed's queue. Random faults rarely lose one, because most closes deliver it."""
+    link = losses.LiveLink("live", "websocket", seed=0, force_closes=False)
+    a, b = await cluster.start_pair(partial(register, {link.id: link.app}))
+    await link.start(cluster, [a, b])
+    # A plain callback would run in real time.
+    link.fields |= {"on_message": "async", "when_full": "wait", "queue": 100}
+    await link.change()
+    await asyncio.sleep(5)
+
+    for _ in range(20):
+        link.server.add_message()
+    await asyncio.sleep(0.01)
+    await a.remove(link.id)
+    await asyncio.sleep(5)
+
+    losses.check_messages(link, counted[link.id], cluster.records)
+    return link.trace.violations
 
 
 async def stop_during_an_outage(cluster, counted):
