@@ -2,6 +2,7 @@
 
 from collections import Counter
 
+from pydrm.agent.move_log import MOVE_REASONS
 from pydrm.config.config import Config
 from pydrm.core.decide.placement.rebalance_delay import impaired
 from pydrm.core.state.state import State
@@ -12,8 +13,6 @@ from pydrm.manager.views.failing import failing_summary, longest_failures_s
 from pydrm.manager.views.rows import held_counts, node_rows, resource_counts
 from pydrm.monitoring.instruments import OTHERS, Histogram
 from pydrm.monitoring.sample import ClusterReading, Reading
-
-_MOVE_REASONS = ("failover", "stop", "restart", "drain", "hand", "balance", "failures", "force", "new definition")
 
 
 def reading_of(config: Config, node: RunningNode | None, counts: Counts, *, now: float) -> Reading:
@@ -53,7 +52,7 @@ def reading_of(config: Config, node: RunningNode | None, counts: Counts, *, now:
         left_running=node.agent.leftovers.resources if node is not None else 0,
         largest_backlog=node.agent.handles.largest_backlog() if node is not None else None,
         # Prometheus' `increase` misses the count with which a series appears, so the fixed labels start at 0.
-        moves=dict.fromkeys(_MOVE_REASONS, 0) | moves,
+        moves=dict.fromkeys(MOVE_REASONS, 0) | moves,
         reconnects={OTHERS: 0} | reconnects,
         rejections={OTHERS: 0} | rejections,
         callback_failures=counts.callback_failures,
