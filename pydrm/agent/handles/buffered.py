@@ -42,7 +42,7 @@ class BufferedMessages:
         return False
 
     async def catch_up(self) -> None:
-        """End the backoff, and wait for as long as the calls succeed. One may be running when this returns."""
+        """Retry without the backoff, and wait until a call fails or none is due. A call may still be running."""
 
     def retry_soon(self) -> None:
         """Shorten the backoff, because the application has asked for an attempt."""

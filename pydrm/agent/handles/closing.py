@@ -124,8 +124,7 @@ async def _work_off(hold: Hold, deadlines: Deadlines, ending: Ending) -> None:
         return
     if running.is_retrying and is_blocked:
         hold._attempts.early.request()
-    has_hung = running.is_running and clock.now() - running.callback_began_at >= running.patience_s
-    if has_hung:
+    if running.has_hung:
         return
 
     def is_done() -> bool:

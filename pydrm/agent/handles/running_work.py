@@ -94,6 +94,11 @@ class RunningWork(msgspec.Struct, gc=False):
         return self.callback_task is not None
 
     @property
+    def has_hung(self) -> bool:
+        """Whether the current callback has been running for at least `patience_s`."""
+        return self.is_running and self.clock.now() - self.callback_began_at >= self.patience_s
+
+    @property
     def is_draining(self) -> bool:
         """Whether another message is to be delivered despite `stops_messages`."""
         return not self.is_retrying and self.feed.is_draining
@@ -122,9 +127,13 @@ class RunningWork(msgspec.Struct, gc=False):
 
     @property
     def delivers_before_pause(self) -> bool:
-        """Whether a pause delivers the queue. Not if it is meant to end a stall, or the callback has asked for it."""
-        is_hung = self.is_running and self.clock.now() - self.callback_began_at >= self.patience_s
-        return not (self._pauses_itself or self.is_retrying or self.buffer.is_failing or is_hung)
+        """Whether a pause should deliver the queued messages before it closes the resource."""
+        # A callback that pauses its own resource expects no further messages.
+        if self._pauses_itself:
+            return False
+        # While a stalled feed stays open, more messages arrive and are lost.
+        is_stalled = self.is_retrying or self.buffer.is_failing or self.has_hung
+        return not is_stalled
 
     @property
     def has_more(self) -> bool:

@@ -70,12 +70,12 @@ class FailedCall:
         return self.attempt.arose is Origin.THIRD_PARTY or all(map(error_classes.blames_data, leaves(self.error)))
 
     @property
-    def may_lack_resource(self) -> bool:
-        """Whether its error blames the data, but would also result from something that has been closed or deleted."""
-        is_certain = self.attempt.arose is Origin.THIRD_PARTY or all(
-            map(error_classes.is_rejected_row, leaves(self.error))
-        )
-        return self.blames_data and not is_certain
+    def may_result_from_cleanup(self) -> bool:
+        """Whether its error blames the data, but could also be caused by a client that was closed or deleted."""
+        if self.attempt.arose is Origin.THIRD_PARTY:
+            return False
+        is_rejected_by_database = all(map(error_classes.is_rejected_row, leaves(self.error)))
+        return self.blames_data and not is_rejected_by_database
 
     @property
     def is_outage(self) -> bool:

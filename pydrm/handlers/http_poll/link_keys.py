@@ -28,7 +28,7 @@ def repeated_keys(base: str, links: Iterable[str]) -> tuple[str, ...]:
 
 
 def repeated_accounts(base: str, links: Iterable[str]) -> tuple[str, ...]:
-    """Like `repeated_keys`, for the parameters that are named like an account."""
+    """Return the names of the account parameters in the URL *base*, such as "tenant_id", that *links* repeat."""
     return _repeated(base, links, _ACCOUNT.fullmatch)
 
 

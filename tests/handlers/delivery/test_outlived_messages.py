@@ -57,6 +57,15 @@ async def start(cluster, store, hook, kind="websocket", **options):
     return await JsonFeed(cluster, kind, register).start(on_message="store", on_connect="hook", **options)
 
 
+async def build_backlog(feed, database):
+    """Send 40 messages during a short outage, and return once the first of them is stored."""
+    database.is_down = True
+    await feed.send(FORTY)
+    await asyncio.sleep(1)
+    database.is_down = False
+    await database.until_stored(0)
+
+
 def failures(feed):
     return feed.drm._built_in.counts.callback_failures
 
@@ -94,11 +103,7 @@ class App:
 async def test_generator_outlasts_a_backlog_that_is_being_handled(cluster, kind, shares):
     app = App(database := Database(write_s=0.1), shares)
     feed = await start(cluster, app.store, app.hook, kind)
-    database.is_down = True
-    await feed.send(FORTY)
-    await asyncio.sleep(1)
-    database.is_down = False
-    await database.until_stored(0)
+    await build_backlog(feed, database)
 
     feed.connections[0].abort()
 
@@ -167,11 +172,7 @@ async def test_messages_wait_if_a_failed_task_ends_the_generator(cluster, order)
         await clients["client"].write(message.data)
 
     feed = await start(cluster, store, hook)
-    database.is_down = True
-    await feed.send(FORTY)
-    await asyncio.sleep(1)
-    database.is_down = False
-    await database.until_stored(0)
+    await build_backlog(feed, database)
 
     feed.connections[0].abort()
 
@@ -377,11 +378,7 @@ async def test_status_and_log_show_a_long_wait_for_the_backlog(cluster, is_gener
     app = App(database := Database(write_s=0.2), "deleted")
     store = app.store if is_generator else database.store
     feed = await start(cluster, store, app.hook if is_generator else login)
-    database.is_down = True
-    await feed.send(FORTY)
-    await asyncio.sleep(1)
-    database.is_down = False
-    await database.until_stored(0)
+    await build_backlog(feed, database)
 
     feed.connections[0].abort()
 
