@@ -10,6 +10,9 @@ from math import inf
 
 from pydrm.agent.handles.failure import DELAY_MAX_S
 from pydrm.system.clock import Clock
+from pydrm.system.log import event, get_logger
+
+logger = get_logger(__name__)
 
 # A shorter wait isn't shown, because each change of the status is a Raft log entry.
 _SHOWN_S = 5.0
@@ -27,8 +30,12 @@ class OwnCooldown:
     def left_s(self) -> float:
         return max(self._ends_at - self._clock.now(), 0.0)
 
-    def extend(self, seconds: float, reason: str) -> None:
-        """Make it last for at least *seconds* from now."""
+    def extend(self, seconds: float, reason: str, fields: dict[str, object]) -> None:
+        """Make it last for at least *seconds* from now. *fields* identify the resource in the log."""
+        # Thousands of resources may be rejected at once, so this is no warning.
+        if seconds > _SHOWN_S and not self.left_s:
+            text = "a cooldown of %g s has started for this resource: %s"
+            logger.info(text, seconds, reason or "no reason given", extra=event("third_party.held_back", fields))
         if seconds > self.left_s:
             self._ends_at = self._clock.now() + min(seconds, DELAY_MAX_S)
             self._reason = reason

@@ -1,10 +1,13 @@
 """`hold_back` makes a resource without a group wait alone."""
 
 import asyncio
+import logging
 
 import pytest
 
 from pydrm import Fenced, Resource
+from pydrm.agent.handles.own_cooldown import OwnCooldown
+from pydrm.system.clock import SystemClock
 from pydrm.testing.recorded import RecordedHold
 from tests.scenarios.built_in_kinds.cluster import with_cluster
 
@@ -46,6 +49,17 @@ async def test_only_the_rejected_resource_waits(cluster, fields):
     quotes.delays_s = (0, -1, float("nan"))
     await asyncio.sleep(6)
     assert (quotes.requests.count("btc"), drm.resource("btc")["detail"]) == (6, "")
+
+
+def test_only_the_start_of_a_long_cooldown_is_logged(caplog):
+    short, long = OwnCooldown(SystemClock()), OwnCooldown(SystemClock())
+
+    with caplog.at_level(logging.INFO, "pydrm"):
+        short.extend(2, "429", {"resource": "eth"})
+        long.extend(3600, "429", {"resource": "btc"})
+        long.extend(7200, "429", {"resource": "btc"})
+
+    assert [(record.event_name, record.resource) for record in caplog.records] == [("third_party.held_back", "btc")]
 
 
 @with_cluster
