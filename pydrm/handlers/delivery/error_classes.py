@@ -1,6 +1,6 @@
 """What the class of a callback's exception says about its cause. Pure. A missing name only costs a delay."""
 
-from json import JSONDecodeError
+import msgspec
 
 from pydrm.errors import ConfigurationError
 
@@ -15,6 +15,14 @@ _OUTAGES = frozenset(
     }
 )
 _CONSTRAINTS = frozenset({"IntegrityError", "IntegrityConstraintViolationError", "DuplicateKeyError"})
+
+# These are ValueErrors, but the message need not be their cause.
+_NOT_BUGS = frozenset(
+    {
+        "JSONDecodeError",  # json, simplejson and ujson, for a gateway's error page where JSON was expected
+        "LockError",  # redis-py, for a lock that is busy or has expired
+    }
+)
 
 # psycopg's OperationalError for `statement_timeout`, and for a value too large for an index.
 _LIMITS = frozenset({"QueryCanceled", "ProgramLimitExceeded"})
@@ -36,9 +44,12 @@ _BUGS = (
 
 def blames_data(error: BaseException) -> bool:
     """Return whether another call with the same message would raise *error* again."""
-    # An invalid certificate is a ValueError too, and so is a gateway's error page where JSON was expected.
-    if isinstance(error, OSError | JSONDecodeError):
+    # An invalid certificate is a ValueError too.
+    if isinstance(error, OSError) or _has_name(error, _NOT_BUGS):
         return False
+    # This is msgspec's JSONDecodeError. Its subclass is for valid JSON with wrong fields, like pydantic's error.
+    if isinstance(error, msgspec.DecodeError):
+        return isinstance(error, msgspec.ValidationError)
     return isinstance(error, _BUGS) or is_rejected_row(error)
 
 

@@ -4,8 +4,12 @@ import json
 import sqlite3
 import ssl
 
+import msgspec
 import psycopg
 import pytest
+import redis.exceptions
+import simplejson
+import ujson
 
 from pydrm import ConfigurationError, Temporary, Unavailable
 from pydrm.agent.handles.replay import Replay
@@ -49,6 +53,21 @@ def test_error_that_blames_the_data(error):
     assert blames_data(error)
 
 
+def test_valid_json_with_wrong_fields_blames_the_data():
+    with pytest.raises(msgspec.ValidationError) as raised:
+        msgspec.json.decode('{"price": null}', type=dict[str, float])
+
+    assert blames_data(raised.value)
+
+
+@pytest.mark.parametrize("decode", [json.loads, simplejson.loads, ujson.loads, msgspec.json.decode])
+def test_error_page_of_a_gateway_does_not_blame_the_data(decode):
+    with pytest.raises(ValueError) as raised:  # noqa: PT011 (each library has its own subclass)
+        decode("<html>502")
+
+    assert not is_outage(raised.value) and not blames_data(raised.value)
+
+
 @pytest.mark.parametrize(
     "error",
     [ConnectionResetError(), OSError("Multiple exceptions"), Temporary(), Unavailable(""), psycopg.OperationalError()],
@@ -69,7 +88,8 @@ def missing_table():
     "error",
     [
         TimeoutError(),
-        json.JSONDecodeError("Expecting value", "<html>502", 0),
+        redis.exceptions.LockError("Unable to acquire lock within the time specified"),
+        redis.exceptions.LockNotOwnedError("Cannot release a lock that's no longer owned"),
         ssl.SSLCertVerificationError(),
         psycopg.errors.QueryCanceled(),
         missing_table(),
