@@ -73,8 +73,9 @@ async def on_price(message: Message) -> None:
     if price % 100 == 0:
         # The symbol stays out of the topic, where a dot as in "BRK.B" would start another word.
         body = {"type": "price.reached", "timestamp": datetime.now(UTC), "data": {"symbol": symbol, "price": price}}
-        # A retry has the same id. The price wouldn't do as the id, because it can be reached again.
-        await message.publish("price.reached", body, event_id=event_id("price.reached", symbol, message.data["time"]))
+        # A retry has the same id. It needs both parts: a price can be reached again, and two can share a time.
+        id = event_id("price.reached", symbol, price, message.data["time"])
+        await message.publish("price.reached", body, event_id=id)
 
 
 @asynccontextmanager
