@@ -33,6 +33,7 @@ def _single_unit(value: Json) -> Json:
 
 CONVERSIONS: dict[str, Callable[[Json], Json]] = {
     **dict.fromkeys(("count", "give_up_after", "max_bytes", "max_pages", "max_size", "priority", "queue"), _integer),
+    "checkpoint_lookback": _integer,
     **dict.fromkeys(("disable_after", "interval", "jitter", "max_retry", "max_wait", "poll", "timeout"), _seconds),
     **dict.fromkeys(("idle_timeout", "open_timeout", "ping_interval", "ping_timeout"), _seconds),
     **dict.fromkeys(("keep_checkpoints", "max_age", "max_fresh", "retry_schedule", "text_ping_every"), _single_unit),

@@ -12,7 +12,8 @@ from pydrm.kinds.described import CommonFields
 from tests.scenarios.compatibility.definitions import RESOURCES, manager_of_all_kinds
 
 DURATIONS = sorted(
-    CONVERSIONS.keys() - {"count", "give_up_after", "max_bytes", "max_pages", "max_size", "priority", "queue"}
+    CONVERSIONS.keys()
+    - {"checkpoint_lookback", "count", "give_up_after", "max_bytes", "max_pages", "max_size", "priority", "queue"}
 )
 
 
@@ -25,7 +26,7 @@ def test_number_fields_stay_the_same():
     assert number_fields() == {
         *("close_code", "count", "give_up_after", "max_bytes", "max_pages", "max_size", "priority", "queue", "weight"),
         *("disable_after", "idle_timeout", "interval", "jitter", "max_age", "max_fresh", "max_wait", "open_timeout"),
-        *("ping_interval", "ping_timeout", "text_ping_every", "timeout"),
+        *("ping_interval", "ping_timeout", "text_ping_every", "timeout", "checkpoint_lookback"),
     }
 
 

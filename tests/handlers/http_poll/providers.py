@@ -1,7 +1,7 @@
 """
 Mocks with the documented paging rules of five APIs. Each serves the same growing list of items, numbered from 1.
 
-Two items share each second, so a poll that resumes after a time instead of at it would skip some.
+Two items have the same time, or at Stripe nearly the same, so a poll that resumes after that time would skip some.
 """
 
 from datetime import UTC, datetime
@@ -13,12 +13,18 @@ FIRST_S = 1_700_000_000
 
 # The fields that docs/http-poll.md gives for each API. Telegram's checkpoint is noted by `items_of`.
 POLLS = {
-    "github": {"url": "sort=updated&since={checkpoint}", "checkpoint_field": "0.updated_at", "next_page": "Link"},
+    "github": {
+        "url": "state=all&sort=updated&since={checkpoint}",
+        "checkpoint_field": "0.updated_at",
+        "next_page": "Link",
+        "checkpoint_lookback": 60,
+    },
     "stripe": {
-        "url": "created[gte]={checkpoint}",
+        "url": "limit=100&created[gte]={checkpoint}",
         "checkpoint_field": "data.0.created",
         "next_page": "data.-1.id",
         "page_parameter": "starting_after",
+        "checkpoint_lookback": 60,
     },
     "slack": {
         "url": "oldest={checkpoint}&latest=9999999999",
@@ -59,11 +65,11 @@ def items_of(response):
 
 
 def seconds_of(n):
-    return FIRST_S + n // 2
+    return FIRST_S + n // 2 * 100
 
 
-def iso_time_of(n):
-    return datetime.fromtimestamp(seconds_of(n), UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+def iso_time_of(n, *, minus_s=0):
+    return datetime.fromtimestamp(seconds_of(n) - minus_s, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 def is_later_page(path):
@@ -80,12 +86,16 @@ class Providers:
     """
     Attributes:
         count: The number of items.
+        closed: The issues that GitHub has closed.
+        deleted: The events that are gone from the calendar.
+        late: The events that Stripe doesn't list yet.
         host: Where they are served.
         requests: The path and query of each request.
     """
 
     def __init__(self, count=0):
         self.count, self.host, self.requests = count, "", []
+        self.closed, self.deleted, self.late = set(), set(), set()
         self._cursors = self._sync_tokens = 0  # the generations that are valid
         self._confirmed = 0
 
@@ -104,8 +114,10 @@ class Providers:
         return getattr(self, f"_{parts.path.strip('/')}")(query, range(1, self.count + 1))
 
     def _github(self, query, items):
-        """Newest first, with an inclusive `since`, and numbered pages in the Link header."""
-        items = [n for n in reversed(items) if iso_time_of(n) >= query.get("since", "")]
+        """Newest first, with an exclusive `since`, and numbered pages in the Link header. By default, only open."""
+        items = [n for n in reversed(items) if iso_time_of(n) > query.get("since", "")]
+        if query.get("state") != "all":
+            items = [n for n in items if n not in self.closed]
         page = int(query.get("page", 1))
         links = {"prev": page - 1} if page > 1 else {}
         if items[page * PAGE :]:
@@ -118,8 +130,9 @@ class Providers:
     def _stripe(self, query, items):
         """Newest first. A page continues after the id of an item, and `has_more` is false on the last."""
         before = int(query.get("starting_after", "evt_999999").removeprefix("evt_"))
-        items = [n for n in reversed(items) if seconds_of(n) >= int(query.get("created[gte]", 0)) and n < before]
-        data = [{"n": n, "id": f"evt_{n}", "created": seconds_of(n)} for n in items[:PAGE]]
+        created = {n: seconds_of(n) + n % 2 * 3 for n in reversed(items) if n < before and n not in self.late}
+        items = [n for n in created if created[n] >= int(query.get("created[gte]", 0))]
+        data = [{"n": n, "id": f"evt_{n}", "created": created[n]} for n in items[:PAGE]]
         return Reply({"object": "list", "data": data, "has_more": len(items) > PAGE})
 
     def _slack(self, query, items):
@@ -148,7 +161,7 @@ class Providers:
         generation, after, was_empty = query.get("pageToken", f"{self._cursors} {after} no").split()
         if int(generation) != self._cursors:
             return Reply({"error": {"code": 400}}, 400)
-        items = [n for n in items if n > int(after)]
+        items = [n for n in items if n > int(after) and n not in self.deleted]
         if items and int(after) % 7 == 6 and was_empty == "no":
             return Reply({"items": [], "nextPageToken": f"{generation} {after} yes"})
         body = {"items": [{"n": n} for n in items[:PAGE]]}

@@ -10,6 +10,7 @@ from aiohttp import web
 from pydrm import HttpPoll, InvalidResource
 from tests.handlers.http_poll.providers import POLLS, Providers, is_later_page, iso_time_of, items_of, poll_fields
 from tests.scenarios.built_in_kinds.cluster import with_cluster
+from tests.scenarios.built_in_kinds.scripted_poll import Script
 
 pytestmark = pytest.mark.slow
 
@@ -64,41 +65,6 @@ class App:
 
     def lacks(self, id):
         return sorted({*range(1, self.api.count + 1)} - {*self.items[id]})
-
-
-class Script:
-    """One poll of a server whose responses come from a function of the query."""
-
-    def __init__(self, answer, callback=lambda response: None):
-        self.answer, self.callback, self.queries, self.requests = answer, callback, [], []
-
-    async def respond(self, request):
-        self.queries.append(dict(request.query))
-        self.requests.append((request.raw_path, request.headers.get("Since"), await request.text()))
-        answer = self.answer(request.query)
-        return answer if isinstance(answer, web.Response) else web.json_response(answer)
-
-    def register(self, drm):
-        @drm.on_message("callback")
-        async def callback(response):
-            return self.callback(response)
-
-    async def run(self, cluster, path="/?since={checkpoint}", register=lambda drm: None, **fields):
-        host = await cluster.serve_http(self.respond)
-        self.drm = await cluster.start_node(lambda drm: (self.register(drm), register(drm)))
-        fields = {"interval": 1, "decode": "json", "on_change": "callback"} | fields
-        await self.drm.add(HttpPoll("p", url=f"http://{host}{path}", **fields))
-        await asyncio.sleep(20)
-        return self
-
-    @property
-    def checkpoint(self):
-        return self.drm.get_checkpoint("p")
-
-    @property
-    def failure(self):
-        row = self.drm.resource("p")
-        return row["detail"] if row["cause"] else ""
 
 
 @pytest.mark.parametrize("name", POLLS)
@@ -338,6 +304,65 @@ async def test_full_page_that_does_not_advance_fails_until_it_does(cluster, sign
     assert (poll.failure, poll.checkpoint) == ("", "101")
 
 
+@pytest.mark.parametrize(
+    ("body", "is_stuck"),
+    [
+        ({"since": "{checkpoint}", "limit": 2}, True),
+        ({"since": "{checkpoint}", "pageSize": "2"}, True),
+        ("since={checkpoint}&limit=2", True),
+        ({"since": "{checkpoint}", "limit": 100}, False),
+        ({"since": "{checkpoint}", "filter": {"size": 2}}, False),
+        (["{checkpoint}", 2], False),
+    ],
+    ids=str,
+)
+@with_cluster
+async def test_page_size_in_the_body_shows_that_a_page_is_full(cluster, body, is_stuck):
+    poll = Script(lambda query: {"items": [{"at": 5}, {"at": 5}]})
+
+    await poll.run(cluster, "/", method="POST", body=body, checkpoint_field="items.-1.at", max_pages=1)
+
+    assert ("a full page doesn't advance" in poll.failure) == bool(poll.failure) == is_stuck
+
+
+@with_cluster
+async def test_quiet_feed_that_always_has_a_cursor_works_while_its_newest_items_tie(cluster):
+    poll = Script(lambda query: {"items": [{"at": 5}, {"at": 5}], "next": "x"})
+
+    await poll.run(cluster, "/?since={checkpoint}&limit=100", checkpoint_field="items.-1.at", max_pages=1)
+
+    assert (poll.failure, poll.checkpoint) == ("", "5")
+    assert not cluster.records
+
+
+@with_cluster
+async def test_renamed_user_keeps_an_opaque_link(cluster):
+    items, saved = [], []
+
+    def answer(query):
+        start = int(query.get("token", len(items)))  # a new subscription begins now
+        return {"items": items[start:], "next": f"/?token={len(items)}"}
+
+    def follow(response):
+        saved.extend(response.data["items"])
+        return {"url": response.data["next"], "later": True}
+
+    poll = Script(answer, follow)
+    url, drm = (
+        f"http://{await cluster.serve_http(poll.respond)}/?user={{login}}",
+        await cluster.start_node(poll.register),
+    )
+    fields = {"url": url, "interval": 60, "decode": "json", "next_request": "callback"}
+    await drm.add(HttpPoll("p", values={"login": "ann"}, **fields))
+    await asyncio.sleep(70)
+
+    items.extend(range(5))
+    await drm.add(HttpPoll("p", values={"login": "ann-b"}, **fields))
+    await asyncio.sleep(200)
+
+    assert saved == [*range(5)]
+
+
 @with_cluster
 async def test_feed_whose_cursor_is_its_next_page_catches_up_in_one_poll(cluster):
     def answer(query):
@@ -499,6 +524,67 @@ async def test_hook_sets_the_checkpoint_of_each_poll_but_not_of_its_later_pages(
     assert poll.queries == [{"since": "a"}, {"since": "a", "page": "2"}, {"since": "b"}, {"since": "b", "page": "2"}]
 
 
+@pytest.mark.parametrize("hook", ["on_request", "on_assigned"])
+@pytest.mark.parametrize("interruption", ["502", "400", "max_pages", "move"])
+@with_cluster
+async def test_newest_first_reads_the_older_pages_before_a_hook_applies(cluster, hook, interruption):
+    app, statuses = App(12), [int(interruption)] if interruption.isdigit() else []
+
+    def resume(hold):
+        hold.resume_from(iso_time_of(max(app.items["github"], default=0)))
+
+    def register(drm):
+        app.register(drm)
+
+        async def before_request(request):
+            resume(request.hold)
+
+        async def before_run(hold):
+            resume(hold)
+
+        drm.on_request("load")(before_request) if hook == "on_request" else drm.on_assigned(before_run)
+
+    def fault(request):
+        return web.Response(status=statuses.pop()) if statuses and is_later_page(request.raw_path) else None
+
+    app.fault = fault
+    host, (_, b) = await cluster.serve_http(app.respond), await cluster.start_pair(register)
+    fields = {"on_request": "load" if hook == "on_request" else None, "max_pages": 100 if statuses else 1}
+    await b.add(HttpPoll("github", **poll_fields(host, "github", interval=60, **fields)))
+    await asyncio.sleep(10)
+    if interruption == "move":
+        assert app.items["github"] == [12, 11, 10]
+        await b.uncordon("b")
+        await b.move("github", "b")
+    await asyncio.sleep(600)
+
+    assert not app.lacks("github")
+    assert b.get_checkpoint("github") == iso_time_of(12)
+
+
+@pytest.mark.parametrize(
+    "fields", [{"checkpoint_field": "-1.at", "next_page": "-1.next"}, {"checkpoint_field": "0.at", "next_page": "0.at"}]
+)
+@with_cluster
+async def test_hook_interrupts_a_poll_that_reads_forward(cluster, fields):
+    """The database may have lost the pages that were read."""
+
+    def register(drm):
+        @drm.on_request("load")
+        async def load(request):
+            request.hold.resume_from("a")
+
+    poll = Script(lambda query: [{"at": "b", "next": "b"}])
+    await poll.run(
+        cluster, register=register, on_request="load", page_parameter="page", max_pages=1, interval=60, **fields
+    )
+    await poll.drm.pause("p")
+    await poll.drm.resume("p")
+    await asyncio.sleep(100)
+
+    assert poll.queries[:2] == [{"since": "a"}] * 2
+
+
 @pytest.mark.parametrize("position", [{"params": {"since": 1}}, "x" * 1025], ids=["mapping", "long"])
 @with_cluster
 async def test_unusable_position_of_a_hook_is_not_sent(cluster, position):
@@ -534,7 +620,7 @@ async def test_edit_between_pages_keeps_the_checkpoint_and_begins_at_the_first_p
 
     await app.poll("github", url="since={checkpoint}&per_page=3")
 
-    assert app.api.requests[0].replace("%3A", ":") == f"/github?since={iso_time_of(2)}&per_page=3"
+    assert app.api.requests[0].replace("%3A", ":") == f"/github?since={iso_time_of(2, minus_s=60)}&per_page=3"
     assert not app.lacks("github")
     assert len(cluster.logged("stream.position_kept")) == 1
 

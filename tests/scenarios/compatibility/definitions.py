@@ -299,6 +299,15 @@ RESOURCES += [
 RESOURCES += [
     {"id": "newest first", "kind": "source.http", "url": "https://api.example.com", "trust_first_page": True},
     {"id": "accept 0", "kind": "http_poll", "url": "https://example.com", "interval": 5, "accept_statuses": [404]},
+    {**_POLL, "id": "accept 204", "decode": "json", "accept_statuses": [204, 404]},
+    {
+        "id": "poll looks back",
+        "kind": "http_poll",
+        "url": "https://api.example.com/orders?since={checkpoint}",
+        "interval": 5,
+        "checkpoint_lookback": 60.0,
+        "next_page": "Link",
+    },
 ]
 
 # Each field refuses one of these, unless it may be anything.

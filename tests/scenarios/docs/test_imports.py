@@ -20,7 +20,7 @@ LEFT_TO_THE_READER = re.compile(
     | CLIENT_ID | CLIENT_SECRET | DATABASE_URL | DATABASES | TOKEN
     | database | db | sql | store | store_all | insert_trades | replace_copy | set_aside
     | Customer | Event | Link | Order | Review | Session
-    | act | analyze | books | bot | cancel_subscription | client | delete_customer | dp | entries_after
+    | act | analyze | books | bot | cancel_subscription | client | delete_customer | delete_events | dp | entries_after
     | follow_changes | get | lines | listen_key | log_in | mailbox | renewing | send_mail | sign | start
     | on_event | on_message | on_trade | SHARDS | subscribe | wanted | watch_symbols
     """,
