@@ -504,7 +504,10 @@ def test_a_hello_of_a_later_wire_format_is_read():
     fields += [5, 0, 0, 0, "", False, False, False, "", [], "new", {"newer": 1}]
 
     assert decode_frame(msgspec.msgpack.encode(fields)) == Hello(
-        8, "orders", "a", "voter", "replica-a", "", 1, "nonce", "a:7000", ("a",), oldest_version=7, log_end=5
+        *(8, "orders", "a", "voter", "replica-a", "", 1, "nonce", "a:7000", ("a",)),
+        oldest_version=7,
+        log_end=5,
+        replaces=(),
     )
 
 

@@ -25,6 +25,7 @@ HELLO = Hello(
     nonce="?",
     address="",
     voters=("a", "b", "c"),
+    replaces=(),
 )
 
 

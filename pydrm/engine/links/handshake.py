@@ -13,13 +13,14 @@ Pure functions that decide from `Hello` frames which nodes may connect and when 
              is a non-voting node until a command promotes it.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from hashlib import blake2b
 
 import msgspec
 
 from pydrm.engine.links.frames import Hello
 from pydrm.engine.links.link_problems import Problem
+from pydrm.text.doc_pages import see
 
 WIRE_FORMAT = 1
 WIRE_FORMAT_OLDEST = 1
@@ -124,6 +125,21 @@ def _old_incarnation(theirs: Hello, newest_boot: tuple[int, str] | None) -> Prob
     )
 
 
+def release_problem(peers: Iterable[Hello]) -> str:
+    """
+    Name those of the connected *peers* whose release is too old for a rolling upgrade, or return "".
+
+    They aren't rejected, because that could cost the cluster its quorum in the middle of a deploy.
+    """
+    names = sorted(hello.node for hello in peers if hello.replaces is None)
+    if not names:
+        return ""
+    return (
+        f"the pydrm of {', '.join(names)} is older than 0.11.0, and can't safely run beside this one. Upgrade those "
+        f"nodes now, or roll this node back and upgrade all nodes to 0.12.0 first; {see('upgrading')}"
+    )
+
+
 def formation(mine: Hello, hellos: Mapping[str, Hello]) -> Formation | None:
     """Return the cluster that this unformed node belongs to, based on its peers' Hellos; None if not known yet."""
     formed = [hello for hello in hellos.values() if hello.cluster_id]
@@ -133,7 +149,7 @@ def formation(mine: Hello, hellos: Mapping[str, Hello]) -> Formation | None:
         if members.get(mine.node, mine.replica_id) != mine.replica_id:
             return None  # a voter that has lost its data, and so forgotten its votes
         # A later recovery may start from this node, and must still stop the voters of every former cluster.
-        replaces = max((hello.replaces for hello in formed if hello.cluster_id == newest.cluster_id), key=len)
+        replaces = max((hello.replaces or () for hello in formed if hello.cluster_id == newest.cluster_id), key=len)
         return Formation(newest.cluster_id, members, replaces)
     if mine.role == "worker":
         return None

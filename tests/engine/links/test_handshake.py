@@ -271,3 +271,15 @@ def test_a_new_node_follows_a_cluster_that_was_formed_without_it():
 def test_workers_do_not_form_a_cluster():
     assert formation(worker("w"), {"a": A, "b": B, "c": C}) is None
     assert formation(worker("w", voters=("w",)), {}) is None
+
+
+def test_peers_whose_hello_ends_before_replaces_are_too_old():
+    def as_of_0_10(hello: Hello) -> Hello:
+        fields = msgspec.to_builtins(hello)
+        return msgspec.convert(fields[: 1 + Hello.__struct_fields__.index("replaces")], Hello)
+
+    current = [formed(name, replaces=()) for name in VOTERS]
+
+    assert handshake.release_problem(current) == ""
+    problem = handshake.release_problem([as_of_0_10(current[2]), current[1], as_of_0_10(current[0])])
+    assert problem.startswith("the pydrm of a, c is older than 0.11.0")

@@ -1,4 +1,4 @@
-"""Upgrades of real processes: node by node from each release since 0.9.0, and after a full stop from an older one."""
+"""Upgrades of real processes: node by node from each release since 0.11.0, and beside an older one."""
 
 import time
 from pathlib import Path
@@ -10,8 +10,10 @@ from tests.scenarios.acceptance.forks import CODE_AFTER_IMPORTS
 from tests.scenarios.acceptance.scenario import PATIENCE_S, Scenario, make_scenario
 from tests.scenarios.compatibility.history import unpack_release
 from tests.scenarios.compatibility.stored_cluster import LAST_OF_OLDER_PROTOCOL, RELEASES, ROLLING
+from tests.support.waiting import wait_until
 
 RESOURCES = 12
+TOO_OLD = "is older than 0.11.0"
 
 # Runs the release for a node that has a file NAME.old beside its configuration, and this version for the others.
 LAUNCHER = """
@@ -72,6 +74,7 @@ def test_release_is_upgraded_node_by_node_and_rolled_back(release: str, tmp_path
         finished = scenario.cluster["b"].cli("upgrade", "finish")
 
         assert (finished.exit_code, finished.stdout) == (0, f"protocol {PROTOCOL} is active\n")
+        assert [name for name in "abc" if TOO_OLD in scenario.cluster[name].log()] == []
         scenario.verify()
 
 
@@ -105,3 +108,22 @@ def test_older_protocol_can_be_rolled_back_until_the_upgrade_is_final(tmp_path: 
         scenario.cluster.start("c")
         assert scenario.cluster["c"].wait(timeout_s=PATIENCE_S) != 0
         assert "start a newer pydrm here" in scenario.cluster["c"].log_tail()
+
+
+def test_node_reports_peers_of_0_10_2_only_while_they_run(tmp_path: Path) -> None:
+    unpack_release("fe0f33a", tmp_path / "release")
+    with make_scenario(
+        tmp_path, resources=RESOURCES, program=(*CODE_AFTER_IMPORTS, LAUNCHER), even_after_s=None
+    ) as scenario:
+        upgrade, a, c = Upgrade(scenario, tmp_path), scenario.cluster["a"], scenario.cluster["c"]
+        upgrade.start("a", "b", "c", old=True)
+
+        upgrade.start("a")
+        wait_until(lambda: f"the pydrm of b, c {TOO_OLD}" in a.status()["problem"])
+        assert f"the pydrm of b, c {TOO_OLD}" in a.log()
+
+        # Node c remains a voter, and last ran the old release.
+        upgrade.start("b")
+        wait_until(lambda: f"the pydrm of c {TOO_OLD}" in a.status()["problem"])
+        c.kill()
+        wait_until(lambda: TOO_OLD not in a.status()["problem"])

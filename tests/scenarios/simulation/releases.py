@@ -15,7 +15,6 @@ from types import ModuleType
 from typing import Any
 
 from pydrm import Resource, errors
-from pydrm.config.values import IN_MEMORY
 from pydrm.testing.simulation.cluster import SimulatedCluster, Version
 from pydrm.testing.simulation.host import SimHost
 from pydrm.testing.simulation.replicas import SimulatedReplicas
@@ -56,13 +55,9 @@ class Release:
     def _manager_class(self) -> type:
         package = sys.modules[self._name]
         known = inspect.signature(package.ResourceManager).parameters
-        # An earlier release would take ":memory:" for a directory.
-        knows_in_memory = tuple(map(int, package.__version__.split(".")[:2])) >= (0, 11)
 
         class Manager(package.ResourceManager):
             def __init__(self, **settings: Any) -> None:
-                if settings.get("data_dir") == IN_MEMORY and not knows_in_memory:
-                    del settings["data_dir"]
                 super().__init__(**{name: value for name, value in settings.items() if name in known})
 
             async def add(self, *resources: Resource, **options: Any) -> Any:

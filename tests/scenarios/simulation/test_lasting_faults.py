@@ -7,7 +7,6 @@ from tests.scenarios.simulation.lasting.cases import Case, case_of
 from tests.scenarios.simulation.lasting.run import Result, run, unexplained
 from tests.scenarios.simulation.lasting.sweep import problems_of
 from tests.scenarios.simulation.plants import slow_leader_is_followed, slow_node_keeps_renewing
-from tests.scenarios.simulation.releases import CURRENT, Release
 
 SEEDS = {"slow": [3, 7, 10, 15, 1026, 2103, 2120], "broken": [1, 2, 4, 7], "operated": [1, 2, 12, 15, 22]}
 
@@ -46,19 +45,6 @@ def test_nobody_gives_up_if_all_are_slow(fault: str, size: float):
     result = run(Case(who="all", fault=fault, size=size))
 
     assert (result.elections, result.joins, result.violations) == (0, 0, [])
-
-
-@pytest.mark.parametrize("who", ["leader", "follower"])
-def test_mixed_cluster_is_no_worse_than_0_9_4(who: str, tmp_path_factory: pytest.TempPathFactory):
-    old = Release("c070915", tmp_path_factory.mktemp("release")).version
-    case = Case(who=who, fault="growing")
-    before = run(case, [old])
-
-    for versions in ([old, CURRENT], [CURRENT, old]):
-        result = run(case, versions)
-
-        assert set(result.violations) <= {"closed"}
-        assert result.open >= before.open - 2
 
 
 def test_sweep_rejects_violations_and_low_averages():

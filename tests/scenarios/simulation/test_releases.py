@@ -1,5 +1,5 @@
 """
-Upgrades and rollbacks under random faults, with the real code of each release since 0.9.0 beside this version.
+Upgrades and rollbacks under random faults, with the real code of each release since 0.11.0 beside this version.
 
 `verify` compares the digests of all nodes at each index, so a decision that changed under an old protocol fails here.
 PYDRM_SEEDS selects other seeds, such as "100-200".
