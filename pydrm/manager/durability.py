@@ -7,7 +7,7 @@ server sends event ids does. That only shows while they run, so the node reports
 """
 
 from pydrm.config.config import Config
-from pydrm.core.state.records.definitions import SOURCE_PREFIX
+from pydrm.core.state.records.definitions import SOURCE_PREFIX, Definition
 from pydrm.core.state.records.resource import Resource
 from pydrm.core.state.state import State
 from pydrm.errors import InvalidResource
@@ -15,11 +15,18 @@ from pydrm.handlers.fields.table import fields_in_templates, has_field
 from pydrm.handlers.fields.template import NUMBER_PREFIX
 
 _PLACEHOLDERS = frozenset({"checkpoint", f"{NUMBER_PREFIX}checkpoint"})
+_DURABLE_KINDS = ("webhook", "redis_stream")
 
 
 def forgets_state(config: Config) -> bool:
     """Return whether the cluster's state ends with this process, although the app hasn't asked for that."""
     return config.role != "worker" and config.data_dir is None and not config.is_given("data_dir")
+
+
+def may_be_durable(definition: Definition) -> bool:
+    """Return False if `reject_durable` is sure to accept *definition*. Much faster than parsing its templates."""
+    fields = definition.fields
+    return definition.kind in _DURABLE_KINDS or b"checkpoint" in fields or b"next_request" in fields
 
 
 def reject_durable(resource: Resource) -> None:
@@ -37,7 +44,7 @@ def with_positions(state: State) -> list[str]:
 
 
 def _durable_field(resource: Resource) -> str:
-    if resource.kind in ("webhook", "redis_stream"):
+    if resource.kind in _DURABLE_KINDS:
         return "kind"
     for name in ("checkpoint_field", "next_request"):
         if has_field(resource.kind, name) and resource.get(name):

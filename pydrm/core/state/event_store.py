@@ -37,7 +37,7 @@ from pydrm.core.state.records.events import (
     Overflow,
     Published,
 )
-from pydrm.core.tables.table import GroupedTable, ShortTable, Table
+from pydrm.core.tables.table import AscendingTable, GroupedTable, ShortTable, Table
 
 CLEANUP_EVENTS_MAX = 500
 
@@ -70,7 +70,7 @@ class EventStore:
 
     def __init__(self) -> None:
         self.events: ShortTable[int, Event] = ShortTable()
-        self.by_subscription: GroupedTable[str, int, Delivery] = GroupedTable(Table)
+        self.by_subscription: GroupedTable[str, int, Delivery] = GroupedTable(AscendingTable)
         self.published: Table[str, Published] = Table()
         self.cleanups: Table[int, Cleanup] = Table()
         self.overflows: Table[str, Overflow] = Table()
@@ -104,6 +104,11 @@ class EventStore:
     def of(self, resource: str) -> list[Delivery]:
         """Return the deliveries of one subscription, in the order of their events."""
         return self.by_subscription.of(resource)
+
+    def after(self, resource: str, event: int) -> Iterator[Delivery]:
+        """Yield those that follow the number *event*, without copying them all. Thread-safe."""
+        table = self.by_subscription.groups.get(resource)
+        return table.after(event) if isinstance(table, AscendingTable) else iter(())
 
     def deliveries(self) -> list[Delivery]:
         return self.by_subscription.values()

@@ -6,7 +6,8 @@ only hashes the old and the new record (Clarke et al., "Incremental Multiset Has
 It detects accidental divergence between replicas, not tampering.
 """
 
-from collections.abc import Callable, Hashable, Iterator
+from bisect import bisect_right
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from hashlib import blake2b
 from typing import Protocol
 
@@ -82,6 +83,38 @@ class ShortTable[K: Hashable, R: Digestible](Table[K, R]):
         if old is not None:
             self.digest = (self.digest - self._fingerprints.pop(key)) % MODULUS
         return old
+
+
+class AscendingTable[R: Digestible](Table[int, R]):
+    """A table in which each new key is higher than all former ones, so that it can be read in pages."""
+
+    __slots__ = ("_keys",)
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._keys: Sequence[int] = ()
+
+    def after(self, key: int) -> Iterator[R]:
+        """
+        Yield the records whose keys are above *key*, in order. Thread-safe.
+
+        A dict can't seek, so this searches a copy of the keys. The next page uses the same copy, which can only lack
+        keys at its end. A new one is made there, or at the first key that has been dropped.
+        """
+        for known in _keys_after(self._keys, key):
+            if (record := self.get(known)) is None:
+                break
+            key = known
+            yield record
+
+        keys = self._keys = list(self)
+        for current in _keys_after(keys, key):
+            if (record := self.get(current)) is not None:
+                yield record
+
+
+def _keys_after(keys: Sequence[int], key: int) -> Iterator[int]:
+    return map(keys.__getitem__, range(bisect_right(keys, key), len(keys)))
 
 
 def fingerprint(record: Digestible) -> int:
