@@ -26,7 +26,7 @@ def test_policy_knows_the_limits_of_the_store():
 
 
 def test_manual_prints_the_table():
-    assert CREATE.format(table="pydrm_backlogs") in (ROOT / "docs/reference/postgres.md").read_text()
+    assert CREATE.format(table="pydrm.backlogs") in (ROOT / "docs/reference/postgres.md").read_text()
 
 
 @pytest.mark.parametrize(

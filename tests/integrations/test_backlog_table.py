@@ -3,11 +3,15 @@
 import asyncio
 import contextlib
 import math
+import re
 from collections import Counter
 
 import psycopg
 import pytest
+import sqlalchemy
 from aiohttp import web
+from alembic.autogenerate import compare_metadata
+from alembic.migration import MigrationContext
 
 from pydrm import ClusterRefused, ResourceManager
 from pydrm.core.state.records import events
@@ -24,6 +28,7 @@ from pydrm.integrations.postgres.backlog_rows import BacklogRows
 from pydrm.manager.api.offload import Offload
 from tests.integrations.streams_database import new_tables, servers
 from tests.scenarios.built_in_kinds.receiver import Receiver
+from tests.scenarios.docs.pages import blocks
 from tests.support.waiting import PATIENCE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
@@ -122,11 +127,15 @@ class Shop:
 
     async def until_empty(self):
         async def is_empty():
-            return not await self.rows() and not await self.drm.webhooks.backlogs()
+            return not await self.drm.webhooks.backlogs() and not await self.rows()
 
         await until(is_empty)
 
-    def assert_received(self, ids, *, repeats=0, path="ann"):
+    def lost(self):
+        return self.drm.status()["messages"]["discarded_messages"]
+
+    def assert_received(self, ids, *, repeats=0, lost=0, path="ann"):
+        assert self.lost() == lost
         received = self.receiver.ids(path)
         assert sorted(set(received)) == sorted(ids)
         assert len(received) - len(ids) <= repeats, Counter(received).most_common(3)
@@ -428,7 +437,161 @@ async def test_old_rows_expire_and_are_counted(shop, monkeypatch):
     await shop.drm.resume("ann")
     await shop.until_empty()
 
-    shop.assert_received(ids[20:])
+    shop.assert_received(ids[20:], lost=20)
+
+
+@pytest.mark.parametrize("when", ["before", "after"])
+@pytest.mark.parametrize(("owner", "name"), [(Offload, "remove"), (BacklogRows, "delete")])
+@pytest.mark.parametrize("error", [RuntimeError("crash"), psycopg.OperationalError("down")], ids=["crash", "database"])
+async def test_fault_during_an_expiry_counts_no_row_twice(shop, monkeypatch, error, owner, name, when):
+    ids = await shop.with_backlog()
+    await shop.pause(ID)
+    await shop.database.sql("update pydrm_backlogs set stored_at = '2000-01-01' where event_id < %s", [ids[5]])
+    method, errors = getattr(owner, name), [error]
+
+    async def fail_once(*arguments, **options):
+        if not errors or when == "after":
+            await method(*arguments, **options)
+        if errors:
+            raise errors.pop()
+
+    monkeypatch.setattr(owner, name, fail_once)
+    await shop.drm.resume(ID)
+    await until(lambda: not errors and shop.drm.resource(ID)["detail"] == "offloaded events: 22; webhooks: 1")
+    await shop.drm.resume("ann")
+    await shop.until_empty()
+
+    # A crash takes the count with it, as it does with all counters of its process.
+    is_forgotten = isinstance(error, RuntimeError) and (name, when) == ("delete", "after")
+    shop.assert_received(ids[5:], lost=0 if is_forgotten else 5)
+
+
+@pytest.mark.parametrize("found_by", ["a survey", "a return", "the next holder"])
+@pytest.mark.parametrize(
+    ("statement", "lost"),
+    [("drop table pydrm_backlogs", 27), ("delete from pydrm_backlogs where event_id < 'ann-e010'", 10)],
+)
+async def test_missing_rows_are_counted_once(shop, monkeypatch, caplog, statement, lost, found_by):
+    if found_by == "a survey":
+        monkeypatch.setattr(backlog_table, "_SURVEY_MAX_S", 0.1)
+    ids = await shop.with_backlog()
+    if found_by == "the next holder":
+        await shop.pause(ID)
+
+    await shop.database.sql(statement)
+    await shop.drm.resume(ID)
+    if found_by != "a return":
+        await until(lambda: shop.drm.status()["event_store"]["offloaded"] == 27 - lost)
+        await shop.pause(ID)
+    await shop.drm.resume(ID, "ann")
+    await shop.until_empty()
+
+    shop.assert_received(ids[lost:], lost=lost)
+    [warning] = logged(caplog, "message.lost")
+    assert "of the webhook 'ann' are missing from the table" in warning
+
+
+async def test_missing_rows_of_a_removed_webhook_are_no_loss(shop, monkeypatch):
+    monkeypatch.setattr(backlog_table, "_SURVEY_MAX_S", 0.1)
+    await shop.with_backlog()
+    groups, is_counting, continues = BacklogRows.groups, asyncio.Event(), asyncio.Event()
+
+    async def wait_and_count(rows):
+        is_counting.set()
+        await continues.wait()
+        return await groups(rows)
+
+    monkeypatch.setattr(BacklogRows, "groups", wait_and_count)
+    await until(is_counting.is_set)
+    await shop.drm.remove("ann")
+    await shop.database.sql("delete from pydrm_backlogs")
+    continues.set()
+    await until(lambda: shop.drm.resource(ID)["detail"] == "")
+
+    assert shop.lost() == 0
+
+
+async def test_late_deletion_by_a_former_holder_is_no_loss(shop, monkeypatch):
+    ids = await shop.with_backlog()
+    step = Interruption(monkeypatch, BacklogRows, "delete", "before")
+    await shop.drm.resume("ann")
+    await until(step.reached.is_set)
+    await shop.pause("ann")
+
+    # The next holder counts the rows of the batch that has returned, and only then are they deleted.
+    monkeypatch.setattr(backlog_mover, "excess_of", lambda *arguments: 0)
+    step.error = RuntimeError("crash")
+    step.continues.set()
+    rows = await shop.rows()
+    await until(lambda: shop.drm.status()["event_store"]["offloaded"] == rows)
+    await step.late_call()
+    await shop.drm.resume("ann")
+    await shop.until_empty()
+
+    shop.assert_received(ids, repeats=BATCH)
+
+
+async def test_late_total_of_a_former_holder_is_no_loss(shop):
+    ids = await shop.with_backlog()
+    await shop.drm.resume("ann")
+    await shop.until_empty()
+
+    await (await shop.drm.webhooks.offload("ann")).remove([], total=27)
+    await shop.until_empty()
+
+    shop.assert_received(ids)
+
+
+@pytest.mark.parametrize("encoding", ["SQL_ASCII", "LATIN1"])
+async def test_events_return_from_a_database_with_another_encoding(shop, urls, encoding):
+    name = encoding.lower()
+    with psycopg.connect(urls["admin"], autocommit=True) as connection:
+        connection.execute(f"create database {name} owner app encoding {encoding} locale 'C' template template0")
+    async with Database(urls["direct"].removesuffix("postgres") + name) as shop.database:
+        drm = await shop.start(shop.receiver.webhook("ann", topics="payées"))
+        await shop.pause("ann")
+        ids = [f"e{number}" for number in range(10)]
+        for id in ids:
+            await drm.publish("payées", {}, event_id=id)
+        await until(lambda: shop.is_offloaded("ann"))
+
+        await drm.resume("ann")
+        await shop.until_empty()
+        await drm.stop()
+
+    shop.assert_received(ids)
+
+
+def dropped_by_alembic(url, **options):
+    """Return the tables that Alembic's autogenerate would drop for an app without models."""
+    engine = sqlalchemy.create_engine(url.replace("://", "+psycopg://"), poolclass=sqlalchemy.NullPool)
+    with engine.connect() as connection:
+        steps = compare_metadata(MigrationContext.configure(connection, opts=options), sqlalchemy.MetaData())
+    return {step[1].name for step in steps if step[0] == "remove_table"}
+
+
+def printed_code(page, word):
+    [code] = [block.code for block in blocks("python") if block.page == page and word in block.code]
+    return code
+
+
+async def test_alembic_leaves_the_table_of_the_guide_alone(shop, urls):
+    [table] = re.findall('table="(.*)"', printed_code("docs/webhooks.md", "BacklogTable("))
+    with psycopg.connect(urls["admin"], autocommit=True) as connection:
+        connection.execute("grant create on database postgres to app")
+    ids = await shop.with_backlog(table=table)
+    # This one is from an app that has always used the default.
+    await BacklogRows(shop.database, "pydrm_backlogs", "shop", None).create_table()
+    exec(printed_code("docs/reference/postgres.md", "include_name"), env := {})
+
+    by_default = await asyncio.to_thread(dropped_by_alembic, urls["direct"])
+    options = {"include_schemas": True, "include_name": env["include_name"]}
+    filtered = await asyncio.to_thread(dropped_by_alembic, urls["direct"], **options)
+
+    assert (by_default, filtered) == ({"streams", "events", "pydrm_backlogs"}, {"streams", "events"})
+    await shop.drm.resume("ann")
+    await shop.until_empty()
+    shop.assert_received(ids)
 
 
 async def test_invalid_row_blocks_no_other_webhook(shop, caplog):

@@ -80,7 +80,7 @@ class BacklogTable:
 
     resource = postgres.BacklogTable.resource
 
-    def __init__(self, drm: pydrm.ResourceManager, database: object) -> None:
+    def __init__(self, drm: pydrm.ResourceManager, database: object, table: str = "") -> None:
         drm.handler(self.resource.kind, self._run)
 
     async def _run(self, hold: pydrm.Hold) -> None:
