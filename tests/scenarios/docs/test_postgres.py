@@ -45,7 +45,7 @@ def url(tmp_path_factory):
 def admin(url):
     """The database has the tables of every page."""
     with psycopg.connect(url, autocommit=True) as connection:
-        connection.execute("drop schema public cascade; create schema public")
+        connection.execute("drop schema if exists public, pydrm cascade; create schema public")
         connection.execute("".join(block.code for block in blocks("sql")))
         yield Admin(connection)
 
