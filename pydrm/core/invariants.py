@@ -368,15 +368,20 @@ def _check_marks(state: State) -> Iterator[str]:
     has_marks = protocol_active(state.settings, Since.TAKEOVER)
     for record in state.records.values():
         id = record.definition.id
-        if (kept := kept_definition(state, id)) is None or not (kept.deleted or kept.misdirected):
+        if (kept := kept_definition(state, id)) is None or not (kept.deleted or kept.misdirected or kept.unlisted):
             continue
+        if kept.unlisted and not protocol_active(state.settings, Since.UNLISTED_PAUSES):
+            yield f"{id} is marked as unlisted before protocol 11"
         if not has_marks:
             yield f"{id} is marked before protocol 10"
         # A source whose class is gone may have been added by `pydrm apply`.
         if kept.deleted and kept.source and not kept.is_source:
             yield f"{id} is marked as deleted, but belongs to {kept.source}"
-        if kept.misdirected and (record.suspension is None or record.suspension.cause is not SuspensionCause.PAUSED):
+        is_paused = record.suspension is not None and record.suspension.cause is SuspensionCause.PAUSED
+        if kept.misdirected and not is_paused:
             yield f"{id} is misdirected, but not paused"
+        if kept.unlisted and not is_paused:
+            yield f"{id} is unlisted, but not paused"
 
 
 def _check_kept(state: State) -> Iterator[str]:

@@ -79,6 +79,7 @@ from pydrm.core.commands.resources import (
     ForceRelease,
     MarkDeleted,
     MarkMisdirected,
+    MarkUnlisted,
     Move,
     PauseResources,
     Place,
@@ -217,6 +218,7 @@ class RandomLog:
                 (3, self._mark_deleted),
                 (3, self._take_over),
                 (2, self._mark_misdirected),
+                (2, self._mark_unlisted),
                 (2, lambda: replace(self._set_budget(), if_absent=True)),
                 (3, lambda: ApplyBudget(self._config(), self._set_budget())),
                 (2, self._add_newer),
@@ -348,6 +350,9 @@ class RandomLog:
     def _mark_misdirected(self) -> Command:
         ids = tuple(self.random.choices([*IDS, *LISTED], k=10))
         return MarkMisdirected(self._source() or HandleRef(SOURCES[0], 0, 0), ids)
+
+    def _mark_unlisted(self) -> Command:
+        return MarkUnlisted(self._source() or HandleRef(SOURCES[0], 0, 0), (*IDS, *LISTED))
 
     def _config(self) -> str:
         return self.random.choice(["new"] * 9 + ["old"])

@@ -38,7 +38,9 @@ from pydrm.core.commands.resources import (
     ForceRelease,
     MarkDeleted,
     MarkMisdirected,
+    MarkUnlisted,
     Move,
+    PauseResources,
     RemoveResources,
     TakeOver,
     WantedResource,
@@ -84,6 +86,8 @@ class Scenario:
     def has_effect(self, command: type[Command], holder: Holder) -> bool:
         if command is Postpone:  # it needs a move that has begun
             self.machine.drain("a")
+        if command is MarkUnlisted:  # it needs a pause
+            self.machine.do(PauseResources(("listed",)))
         if command is TakeOver:  # it needs a deleted entry
             self.machine.do(AddResources((define("deleted"),), if_absent=True))
             for node in "ab":
@@ -106,6 +110,7 @@ SAMPLES: dict[type[Command], Callable[[Scenario, Holder], Command]] = {
     RemoveResources: lambda s, h: RemoveResources(("listed",), source=HandleRef(*ref(h))),
     TakeOver: lambda s, h: TakeOver(HandleRef(*ref(h)), (WantedResource("deleted", "websocket", ()),)),
     MarkMisdirected: lambda s, h: MarkMisdirected(HandleRef(*ref(h)), ("listed",)),
+    MarkUnlisted: lambda s, h: MarkUnlisted(HandleRef(*ref(h)), ("listed",)),
     Release: lambda s, h: Release(*by(h), (HandleRef(*ref(h), b"last"),)),
     Postpone: lambda s, h: Postpone(*by(h), (HandleRef(*ref(h)),)),
     Report: lambda s, h: Report(*by(h), (HandleReport(*ref(h), Condition.RETRYING, "refused"),)),

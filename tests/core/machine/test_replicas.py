@@ -11,6 +11,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import msgspec
 import pytest
 
 import pydrm
@@ -22,6 +23,7 @@ from pydrm.core.commands.resources import (
     AddResources,
     MarkDeleted,
     MarkMisdirected,
+    MarkUnlisted,
     PauseResources,
     RemoveResources,
     ResumeResources,
@@ -155,7 +157,8 @@ class OwnershipLog(RandomLog):
     def _next(self) -> Request:
         choose = self.random.choice
         id, source, listing = choose(LISTED[:4]), choose(SOURCES), self._listing()
-        webhook = Definition(id, "webhook", choose([b"one", b"one", b"two"]), topics=(choose("aaab"),))
+        fields = msgspec.msgpack.encode({"url": choose(["one", "one", "two"])})
+        webhook = Definition(id, "webhook", fields, topics=(choose("aaab"),))
         weighted = [
             (8, AddResources(tuple(Definition(one, "source.http", b"") for one in SOURCES), if_absent=True)),
             (1, RemoveResources((source,))),
@@ -165,6 +168,7 @@ class OwnershipLog(RandomLog):
             (5, MarkDeleted("", (choose([id, source]),), choose([True, False]))),
             (10, TakeOver(listing, (WantedResource(id, "webhook", webhook.topics),))),
             (3, MarkMisdirected(listing, (id,))),
+            (4, MarkUnlisted(listing, (id,))),
             (3, PauseResources((id,), choose([DELETED, UNLISTED]))),
             (2, PauseResources((id,), "why", **{choose(["by_app", "disabled"]): True})),
             (6, ResumeResources((id,), **choose([{}, {"only_self_paused": True}, {"only_awaiting_listing": True}]))),

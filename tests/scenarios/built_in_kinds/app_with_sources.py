@@ -5,6 +5,10 @@ import asyncio
 from aiohttp import web
 
 from pydrm import Resource, Webhook
+from pydrm.manager.lifecycle.agreement import ABSENCE_S
+
+# Long enough for a deleted entry to be paused, even if a source has delayed that once.
+LATER_S = 2 * ABSENCE_S + 15
 
 
 class App:
@@ -14,14 +18,18 @@ class App:
         opened: The id and the last checkpoint of each feed that was opened.
         open: The ids of the feeds that are open.
         is_down: Whether the receivers respond with 500.
+        gone: The paths that respond with 410.
     """
 
     def __init__(self, cluster, data_dir):
         self.cluster, self.data_dir, self.drm = cluster, data_dir, None
         self.received, self.opened, self.open, self.is_down = [], [], set(), False
+        self.gone = set()
 
     async def serve(self):
         async def receive(request):
+            if request.path[1:] in self.gone:
+                return web.Response(status=410)
             if not self.is_down:
                 self.received.append((request.path[1:], request.headers["webhook-id"]))
             return web.Response(status=500 if self.is_down else 200)
@@ -29,11 +37,11 @@ class App:
         self.host = await self.cluster.serve_http(receive)
         return self
 
-    async def deploy(self, sources, register=lambda drm: None, **settings):
+    async def deploy(self, sources, register=lambda drm: None, /, **settings):
         """Restart the node with a function for each of *sources*, which maps names to lists that may change."""
 
         def set_up(drm):
-            drm.handler("feed", self._feed)
+            self.register_feed(drm)
             for name, rows in sources.items():
                 drm.source(name, poll=3600)(rows if callable(rows) else rows.copy)
             register(drm)
@@ -44,6 +52,9 @@ class App:
         self.drm = await self.cluster.start_node(set_up, **settings)
         await asyncio.sleep(3)
         return self.drm
+
+    def register_feed(self, drm):
+        drm.handler("feed", self._feed)
 
     def feed(self, id, **fields):
         return Resource(id, kind="feed", **fields)

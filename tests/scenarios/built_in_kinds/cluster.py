@@ -66,7 +66,7 @@ class Cluster(logging.Handler):
 
     async def start_pair(self, register, **settings):
         """Start and return the non-voting node a and the voter b. Node b is cordoned, and nothing is rebalanced."""
-        addresses = {name: f"127.0.0.1:{self._ports.reserve()}" for name in "ab"}
+        addresses = {name: self.reserve_address() for name in "ab"}
         settings |= {"peers": {"b": addresses["b"]}, "even_after": 3600}
         b = await self.start_node(register, "b", bind=addresses["b"], **settings)
         self.start_a = partial(self.start_node, register, "a", bind=addresses["a"], role="worker", **settings)
@@ -75,6 +75,9 @@ class Cluster(logging.Handler):
         await b.balance()
         await b.cordon("b")
         return a, b
+
+    def reserve_address(self):
+        return f"127.0.0.1:{self._ports.reserve()}"
 
     async def serve_http(self, handler):
         """Serve the aiohttp *handler*, and return "host:port"."""

@@ -1,4 +1,4 @@
-"""The marks of deleted entries and misdirected webhooks, and takeovers by a source."""
+"""The marks of deleted, unlisted and misdirected resources, takeovers by a source, and a webhook's own pause."""
 
 import msgspec
 import pytest
@@ -10,7 +10,9 @@ from pydrm.core.commands.resources import (
     AddResources,
     MarkDeleted,
     MarkMisdirected,
+    MarkUnlisted,
     PauseResources,
+    RemoveResources,
     ResumeResources,
     SetCheckpoint,
     TakeOver,
@@ -18,6 +20,7 @@ from pydrm.core.commands.resources import (
 )
 from pydrm.core.commands.settings import Form, RaiseProtocol
 from pydrm.core.decide.configured import kept_definition
+from pydrm.core.decide.unlisted import unlisted_since
 from pydrm.core.state.records.capabilities import CONFIG_HOOK
 from pydrm.core.state.records.definitions import APPLIED, DELETED, MISDIRECTED, UNLISTED, UNLISTED_MARK, Definition
 from pydrm.core.state.responses import Done, Reason, Rejected
@@ -33,7 +36,7 @@ def with_sources(*configs, protocol=10):
     machine = Cluster()
     machine.apply(Form("orders", VOTERS[:3], LEASE_TTL_MS))
     for name in "abc":
-        machine.apply(replace(join(name, nonce=name, directory=name), protocol=10))
+        machine.apply(replace(join(name, nonce=name, directory=name), protocol=11))
     machine.apply(RaiseProtocol(protocol))
     for name, config in zip("abc", configs or ["new"] * 3, strict=True):
         machine.do(Describe(name, machine.incarnation(name), KINDS, hooks=(CONFIG_HOOK + config,)))
@@ -208,3 +211,133 @@ def test_app_is_told_that_it_has_not_paused_an_unlisted_webhook(protocol, missin
     machine.do(PauseResources(("hook",), UNLISTED))
 
     assert machine.do(PauseResources(("hook",), "unpaid", by_app=True)) == Done(missing=missing)
+
+
+# --- paused resources that their source lacks -------------------------------------------------------------------------
+
+FEED = Definition("feed", "websocket", b"\x80")
+
+
+def with_unlisted_feed():
+    machine = with_sources(protocol=11)
+    machine.do(AddResources((FEED,), source=handle(machine, "old")))
+    machine.do(PauseResources(("feed",), "unpaid", by_app=True))
+    assert machine.do(MarkUnlisted(handle(machine, "old"), ("feed",))) == Done(updated=1)
+    return machine
+
+
+def test_mark_of_an_unlisted_resource_is_stored_and_keeps_its_first_time():
+    machine = with_unlisted_feed()
+    since = unlisted_since(machine.state, "feed")
+
+    assert machine.do(MarkUnlisted(handle(machine, "old"), ("feed",))) == Done()
+    assert unlisted_since(through_bytes(machine.state), "feed") == since == machine.state.next_number - 1
+
+
+def test_unlisted_mark_needs_protocol_11():
+    machine = with_sources()
+
+    assert machine.do(MarkUnlisted(handle(machine, "old"), ("hook",))).reason is Reason.UNSUPPORTED
+
+
+@pytest.mark.parametrize(
+    ("source", "reason", "is_removed"),
+    [("new", "unpaid", False), ("old", None, False), ("old", DELETED, False), ("old", "unpaid", True)],
+    ids=["another owner", "running", "paused with its source", "being removed"],
+)
+def test_only_the_owner_marks_a_resource_and_only_for_a_pause_of_the_app(source, reason, is_removed):
+    machine = with_sources(protocol=11)
+    if reason:
+        machine.do(PauseResources(("hook",), reason))
+    if is_removed:
+        machine.do(RemoveResources(("hook",)))
+
+    assert machine.do(MarkUnlisted(handle(machine, source), ("hook", "absent"))) == Done()
+
+
+def test_unlisted_resource_is_not_resumed():
+    machine = with_unlisted_feed()
+
+    assert machine.do(ResumeResources(("feed",))) == Done(missing=("feed",))
+    assert machine.record("feed").suspension.reason == "unpaid"
+
+
+@pytest.mark.parametrize("by", ["source", "app", "configuration"])
+@pytest.mark.parametrize(("fields", "stays_unlisted"), [(FEED.fields, False), (b"other", True)])
+def test_only_the_same_definition_lists_a_resource_again(by, fields, stays_unlisted):
+    machine = with_unlisted_feed()
+    source = handle(machine, "old") if by == "source" else None
+
+    machine.do(AddResources((replace(FEED, fields=fields),), if_absent=by == "configuration", source=source))
+
+    assert (unlisted_since(machine.state, "feed") is not None) == stays_unlisted
+    assert machine.record("feed").suspension.reason == "unpaid"
+
+
+def test_resource_that_is_added_after_its_removal_is_not_unlisted():
+    machine = with_unlisted_feed()
+    machine.do(RemoveResources(("feed",)))
+
+    machine.do(AddResources((replace(FEED, fields=b"other", unlisted=1),)))
+    machine.settle()
+
+    assert (machine.record("feed").definition.unlisted, machine.record("feed").suspension) == (0, None)
+
+
+def test_takeover_lists_a_resource_again_and_keeps_its_pause():
+    machine = with_unlisted_feed()
+
+    take(machine, WantedResource("feed", "websocket", ()))
+
+    assert machine.record("feed").definition == replace(FEED, source="new")
+    assert machine.record("feed").suspension.reason == "unpaid"
+
+
+# --- a webhook's own pause --------------------------------------------------------------------------------------------
+
+
+def edit(machine, **fields):
+    machine.do(AddResources((replace(HOOK, fields=msgspec.msgpack.encode(fields)),)))
+
+
+@pytest.mark.parametrize(
+    ("protocol", "pauser", "fields", "is_resumed"),
+    [
+        (11, "disabled", {"url": "new"}, True),
+        (10, "disabled", {"url": "new"}, False),
+        (11, "disabled", {"url": "old", "timeout": 5}, False),
+        (11, "by_app", {"url": "new"}, False),
+    ],
+)
+def test_only_a_new_url_ends_a_pause_and_only_the_webhooks_own(protocol, pauser, fields, is_resumed):
+    machine = with_sources(protocol=protocol)
+    edit(machine, url="old")
+    machine.settle()
+    machine.do(PauseResources(("hook",), "gone", **{pauser: True}))
+    machine.settle()
+
+    edit(machine, **fields)
+
+    assert (pause_of(machine), "hook" in machine.held()) == ((None, True) if is_resumed else ("gone", False))
+
+
+def test_new_url_does_not_resume_a_webhook_that_its_source_has_unlisted():
+    """The id may be another customer's, who would get the waiting events."""
+    machine = with_sources(protocol=11)
+    machine.do(PauseResources(("hook",), "gone", disabled=True))
+    machine.settle()
+    machine.do(SetCheckpoint("hook", msgspec.msgpack.encode({UNLISTED_MARK: machine.record("hook").suspension.number})))
+
+    edit(machine, url="new")
+
+    assert pause_of(machine) == "gone"
+
+
+@pytest.mark.parametrize(("protocol", "pause"), [(10, "gone"), (11, None)])
+def test_response_of_the_former_url_does_not_pause_an_edited_webhook(protocol, pause):
+    machine = with_sources(protocol=protocol)
+    edit(machine, url="new")
+
+    machine.do(PauseResources(("hook",), "gone", disabled=True))
+
+    assert pause_of(machine) == pause

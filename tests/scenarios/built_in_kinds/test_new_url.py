@@ -1,0 +1,63 @@
+"""A customer repairs a webhook that has paused itself, by saving another URL. Judged by the receiver."""
+
+import asyncio
+
+from tests.scenarios.built_in_kinds.app_with_sources import App
+from tests.scenarios.built_in_kinds.cluster import with_cluster
+
+
+@with_cluster
+async def test_only_a_new_url_ends_a_webhooks_own_pause(cluster, tmp_path):
+    app = await App(cluster, tmp_path).serve()
+    rows = [app.webhook(id, topics="all") for id in ("edited", "suspended", "repaired")]
+    app.gone = {row.id for row in rows}
+    drm = await app.deploy({"accounts": rows})
+    await app.publish("all", "first")
+    await app.publish("all", "second")
+    await drm.pause("suspended")
+    app.gone.clear()
+
+    rows[0] = app.webhook("edited", topics="all", timeout=7)
+    rows[1:] = [app.webhook(id, f"new-{id}", topics="all") for id in ("suspended", "repaired")]
+    await drm.refresh("accounts")
+    await asyncio.sleep(10)
+
+    # The event that got the 410 is a dead letter.
+    assert app.received == [("new-repaired", "second")]
+    assert app.column("state") == {"edited": "paused", "suspended": "paused", "repaired": "open"}
+    assert drm.resource("repaired")["cause"] == ""
+
+
+@with_cluster
+async def test_new_url_has_the_whole_time_of_disable_after(cluster, tmp_path):
+    app = await App(cluster, tmp_path).serve()
+    fields = {"disable_after": 30, "retry_schedule": [5] * 30}
+    drm = await app.deploy({})
+    await drm.add(app.webhook("ann", **fields))
+    app.is_down = True
+    await app.publish("ann", "waiting")
+    await asyncio.sleep(60)
+    assert app.column("state") == {"ann": "paused"}
+
+    await drm.add(app.webhook("ann", "new", **fields))
+    await asyncio.sleep(15)
+    app.is_down = False
+    await asyncio.sleep(15)
+
+    assert app.received == [("new", "waiting")]
+
+
+@with_cluster
+async def test_valid_url_after_a_rejected_one_ends_the_pause(cluster, tmp_path):
+    app = await App(cluster, tmp_path).serve()
+    rows, app.gone = [app.webhook("ann")], {"ann"}
+    drm = await app.deploy({"accounts": rows})
+    await app.publish("ann", "gone")
+    await app.publish("ann", "waiting")
+
+    for row in (app.webhook("ann", url="typo"), app.webhook("ann", "new")):
+        rows[0] = row
+        await drm.refresh("accounts")
+    await asyncio.sleep(10)
+
+    assert app.received == [("new", "waiting")]
