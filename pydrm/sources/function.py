@@ -22,14 +22,10 @@ from pydrm.errors import ConfigurationError
 from pydrm.handlers.blocking.calls import BlockingCalls
 from pydrm.handlers.fields.reader import FieldReader, table
 from pydrm.sources.fetching import Api, FetchedList, Fetcher, unusable
-from pydrm.sources.options import SourceOptions
+from pydrm.sources.options import FEW_REMOVALS, SourceOptions
 from pydrm.sources.plugin import POLL_S, listed
 from pydrm.system.clock import Clock
 from pydrm.system.threads import Pool
-
-# A function reads the application's own data, where the last customer may leave, or one of two. So the mass-deletion
-# guard lets this many removals pass, unless the application has configured the guard itself.
-FEW_REMOVALS = 10
 
 type SourceFunction = Callable[[], Iterable[Any] | AsyncIterable[Any] | Awaitable[Iterable[Any]]]
 

@@ -22,7 +22,7 @@ def not_changed(ids: Sequence[str], *, first_exists: bool) -> str:
     Describe the resources *ids*, which `pause`, `resume` or `remove` has left out of its result.
 
     Args:
-        first_exists: Whether `get` finds the first one, which is then an unlisted webhook.
+        first_exists: Whether `get` finds the first one, which is then unlisted.
     """
     if not first_exists:
         return not_found(ids)
