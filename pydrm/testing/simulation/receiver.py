@@ -57,6 +57,7 @@ class SimReceiver:
         silent: Does not respond.
         down: The webhooks whose requests get a 500.
         rejects: The status with which the receiver of a webhook rejects every request, such as 301 or 410.
+        response_delay_s: How long the receiver takes to respond.
         discarded: The deliveries that the app has asked to discard.
         replayed: How often the app has asked to replay each delivery, which lets it arrive again.
         may_drop: Whether a full event store is expected. If not, no count excuses a missing event.
@@ -80,6 +81,7 @@ class SimReceiver:
         self.silent = False
         self.down: set[str] = set()
         self.rejects: dict[str, int] = {}
+        self.response_delay_s = 0.0
         self.discarded: set[Key] = set()
         self.replayed: Counter[Key] = Counter()
         self.may_drop = True
@@ -123,7 +125,7 @@ class SimReceiver:
             if status == 204:
                 self._accepted.add(key)
                 self._order.accepted(*key)
-            self._call_later(_LATENCY_S * self.random(), lambda: answer(status))
+            self._call_later(self.response_delay_s + _LATENCY_S * self.random(), lambda: answer(status))
 
         self._call_later(_LATENCY_S * self.random(), arrive)
 

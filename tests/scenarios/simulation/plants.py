@@ -696,6 +696,62 @@ def takeover_ignores_topics(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(ownership, "_is_same_customer", lambda old, new: True)
 
 
+def failing_source_claims_nothing(patch: pytest.MonkeyPatch) -> None:
+    """Take a source whose fetches fail for one that wants nothing."""
+    patch.setattr("pydrm.sources.succession._has_current_list", lambda state, source: True)
+    patch.setattr("pydrm.sources.succession.FEW_REMOVALS", 1000)
+
+
+def no_source_is_a_successor(patch: pytest.MonkeyPatch) -> None:
+    """Close the rest of a renamed source without a guard."""
+    patch.setattr("pydrm.sources.succession._may_succeed", lambda *arguments: False)
+
+
+def every_source_is_a_successor(patch: pytest.MonkeyPatch) -> None:
+    """Let an existing source inherit all of a deleted one."""
+    patch.setattr("pydrm.sources.succession._may_succeed", lambda *arguments: True)
+
+
+def empty_list_closes_the_former_source(patch: pytest.MonkeyPatch) -> None:
+    """Believe the empty list of a renamed source."""
+    patch.setattr("pydrm.sources.succession.FEW_REMOVALS", 1000)
+
+
+def other_topics_are_another_customer(patch: pytest.MonkeyPatch) -> None:
+    """Ignore that a webhook's URL is the same in a takeover."""
+    patch.setattr("pydrm.sources.takeover.has_same_address", lambda state, definition: False)
+
+
+def paused_resources_are_removed_at_once(patch: pytest.MonkeyPatch) -> None:
+    """Never mark a paused resource as unlisted."""
+    patch.setattr(ownership, "may_mark_unlisted", lambda state, source, id: False)
+
+
+def unlisted_resources_can_be_resumed(patch: pytest.MonkeyPatch) -> None:
+    """Ignore the mark of an unlisted resource in a resume."""
+    patch.setattr(Record, "is_marked_unlisted", property(lambda self: False))
+
+
+def any_definition_lists_a_resource_again(patch: pytest.MonkeyPatch) -> None:
+    """Give the pause and the position of an unlisted resource to whoever adds its id."""
+    patch.setattr("pydrm.core.decide.resources._unlisted_after", lambda state, new: 0)
+
+
+def new_url_stays_paused(patch: pytest.MonkeyPatch) -> None:
+    """Keep a webhook's own pause through every edit."""
+    patch.setattr("pydrm.core.decide.resources._ends_self_pause", lambda state, record, new: False)
+
+
+def any_edit_ends_a_webhooks_own_pause(patch: pytest.MonkeyPatch) -> None:
+    """Resume a webhook although its URL is the same."""
+    patch.setattr("pydrm.core.decide.resources._url", lambda definition: definition.fields)
+
+
+def former_url_pauses_the_new_one(patch: pytest.MonkeyPatch) -> None:
+    """Accept a webhook's own pause after its edit."""
+    patch.setattr(suspension, "_was_edited_under_holder", lambda state, record: False)
+
+
 def resume_ignores_a_rejected_url(patch: pytest.MonkeyPatch) -> None:
     """Resume a misdirected webhook like any other."""
     patch.setattr(Record, "is_misdirected", property(lambda self: False))

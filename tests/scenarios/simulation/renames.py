@@ -12,44 +12,28 @@ Besides the simulator's own invariants, which cover positions and events:
 import copy
 from collections import defaultdict
 from functools import partial
-from random import Random
 
-from pydrm import DrmError, Resource, Webhook
-from pydrm.testing.simulation import SimulatedCluster
+from pydrm import Resource
 from pydrm.testing.simulation.held import held_by
+from tests.scenarios.simulation.deployed_app import DeployedApp, webhook
 
 NAMES = ("accounts", "customers")
 
 
-def webhook(id, customer=None):
-    """The simulated receiver knows a customer by the end of its URL."""
-    return Webhook(id, url=f"https://example.com/{customer or id}", topics=customer or id, secret="whsec_" + "0" * 32)
-
-
-class Renames:
+class Renames(DeployedApp):
     """The app. Each release has a source with one of `NAMES`, and a customer of its own under the id "shared"."""
 
     def __init__(self, seed):
-        self.random, self.events, self.violations = Random(seed), 0, []
-        self.releases = dict.fromkeys("abc", NAMES[0])
         # The nodes that have run each release since the last deploy was completed.
         self.ran = defaultdict(set)
         self.rows = {f"feed{number}": Resource(f"feed{number}", kind="held") for number in range(5)}
         self.rows |= {id: webhook(id) for id in ("kept", "edited")}
-        self.cluster = SimulatedCluster(seed, set_up=self._set_up)
-        self.cluster.receiver.may_drop = False
+        super().__init__(seed, NAMES[0])
 
     def live(self):
         """Run a canary, a rejected edit, a deploy and its rollback. Return the violations of the first that has any."""
         deploys = [partial(self._deploy, name) for name in reversed(NAMES)]
-        with self.cluster as cluster:
-            cluster.run(4.0)
-            for step in (self._canary, self._reject_an_edit, *deploys):
-                step()
-                # `settle` would wait for the sources to connect to the third party, which a function doesn't.
-                if found := [*self.violations, *cluster.verify()]:
-                    return found
-        return []
+        return self.run_steps(self._canary, self._reject_an_edit, *deploys)
 
     def _set_up(self, manager, host):
         name = self.releases[host.name]
@@ -107,35 +91,10 @@ class Renames:
         if not self.cluster.receiver.arrived["edited", event]:
             self.violations.append(f"{event} never reached the corrected URL")
 
-    def _restart(self, node, name):
-        self.releases[node] = name
-        self.random.choice([self.cluster.stop, self.cluster.stop, self.cluster.kill])(node)
-        while self.cluster.nodes[node].host.alive:
-            self._run(0.5)
-        self._run(self.random.uniform(0.5, 4.0))
-        self.cluster.start(node)
-        self._run(3.0)
-
     def _delete_a_feed(self):
         if feeds := [id for id in self.rows if id.startswith("feed")][2:]:
             del self.rows[feeds[0]]
             self.cluster.third_party.may_begin_anew(feeds[0])
-
-    def _publish(self, topic):
-        self.events += 1
-        id = f"event{self.events}"
-        self._call(lambda drm: drm.publish(topic, {}, event_id=id))
-        return id
-
-    def _call(self, method):
-        node = self.cluster.nodes["a"]
-        task = node.host.app.create_task(method(node.manager))
-        while not task.done():
-            self._run(0.1)
-        try:
-            task.result()
-        except DrmError as error:
-            self.violations.append(f"a call failed: {error}")
 
     def _run(self, seconds):
         self.cluster.run(seconds)
