@@ -151,7 +151,7 @@ async def run_fastapi_service(world):
 async def run_cluster_app(world):
     async def respond(request):
         if "Upgrade" not in request.headers:
-            return web.json_response({"time": time.time() // 60})
+            return web.json_response({"time": time.time() // 60, "price": 100})
         await (connection := web.WebSocketResponse()).prepare(request)
         async for _ in connection:
             pass
