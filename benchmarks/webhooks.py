@@ -206,7 +206,8 @@ def steps() -> None:
     from pydrm.core.commands.nodes import Join
     from pydrm.core.commands.request import Request
     from pydrm.core.commands.resources import AddResources, RemoveResources
-    from pydrm.core.commands.settings import Form
+    from pydrm.core.commands.settings import Form, RaiseProtocol
+    from pydrm.core.decide.protocol import PROTOCOL
     from pydrm.core.machine import apply
     from pydrm.core.state.records import events
     from pydrm.core.state.records.definitions import Definition
@@ -215,7 +216,8 @@ def steps() -> None:
 
     state = State()
     apply(state, Request(Form("bench", (Voter("a", "replica-a"),), 2000)))
-    apply(state, Request(Join("a", "nonce", 0, 2000)))
+    apply(state, Request(Join("a", "nonce", 0, 2000, protocol=PROTOCOL)))
+    apply(state, Request(RaiseProtocol(PROTOCOL)))
 
     def subscribe(names: list[str], topic: str) -> None:
         definitions = tuple(Definition(name, "webhook", b"", topics=(topic,)) for name in names)

@@ -5,11 +5,8 @@ import functools
 from collections import defaultdict
 from itertools import pairwise
 
-from msgspec.structs import replace
-
 from pydrm.agent.handles.failure import FailedAttempt
 from pydrm.core.commands.resources import EndQuarantine
-from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.errors import Temporary
 from tests.agent.agent_cluster import Actor, AgentCluster, run_scenario, until
 
@@ -61,7 +58,6 @@ class Provider(AgentCluster):
         actor.script, actor.held_back_as = self._attempt, lambda resource: resource.get("host", host)
         for name in nodes:
             self.add_node(name, actor, **settings)
-        self.state.set_settings(replace(self.state.settings, protocol=PROTOCOL))
         self._leader = self.lead(0.1)
 
     def waits(self, id):

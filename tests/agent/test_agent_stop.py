@@ -12,6 +12,7 @@ from pydrm.agent.handles.hooks import HoldHooks
 from pydrm.agent.handles.kind import HandlerOptions, Kinds
 from pydrm.agent.pacing.staggering import Staggering
 from pydrm.core.commands.handles import Release
+from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.core.protocol_history import Since
 from tests.agent.agent_cluster import Actor, AgentCluster, AgentNode, LoopClock, until
 from tests.agent.scripted import in_virtual_time, working
@@ -19,7 +20,7 @@ from tests.agent.scripted import in_virtual_time, working
 now = LoopClock().now
 
 
-async def holding(script=working, *, protocol=Since.LOSS_HISTORY, **options) -> tuple[AgentCluster, AgentNode]:
+async def holding(script=working, *, protocol=PROTOCOL, **options) -> tuple[AgentCluster, AgentNode]:
     """Return a cluster and its only node, which has "r" open. `close_timeout` is 2 s, and `drain_timeout` 4 s."""
     cluster = AgentCluster()
     node = cluster.add_node("a", drain_timeout_s=4.0, **options)

@@ -22,7 +22,8 @@ from pydrm.agent.local_node import AgentSettings, LocalNode
 from pydrm.core.commands.nodes import Join
 from pydrm.core.commands.request import Command, Request
 from pydrm.core.commands.resources import AddResources
-from pydrm.core.commands.settings import Form
+from pydrm.core.commands.settings import Form, RaiseProtocol
+from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.core.machine import apply
 from pydrm.core.state.records.resource import Resource
 from pydrm.core.state.records.settings import Voter
@@ -56,7 +57,8 @@ class HeldCluster:
         kinds.register(resource.kind, kind)
         definition = DefinitionBuilder(kinds).definition(resource)
         self._apply(Form("held", (Voter("a", "replica-a", "a.example:7000"),), LEASE_TTL_MS))
-        self._apply(Join("a", "boot", 0, LEASE_TTL_MS))
+        self._apply(Join("a", "boot", 0, LEASE_TTL_MS, protocol=PROTOCOL))
+        self._apply(RaiseProtocol(PROTOCOL))
         self._apply(AddResources((definition,)))
         holder = self.state.assignments[resource.id, 0].holder
         assert holder is not None, "the only node must be the holder"

@@ -15,7 +15,7 @@ from pydrm.core.state.changes import Defined, Undefined
 from pydrm.core.state.records.assignments import Condition, Phase
 from pydrm.core.state.records.definitions import Definition, Record, Suspension, SuspensionCause
 from pydrm.errors import ConfigurationError, Elsewhere, Temporary
-from tests.agent.agent_cluster import Actor, AgentCluster, run_scenario, until
+from tests.agent.agent_cluster import SETTINGS, Actor, AgentCluster, run_scenario, until
 from tests.agent.handles.handlers import forever, given_up, in_virtual_time, refusing, stay_open
 from tests.agent.handles.one_handle import OneHandle
 
@@ -90,6 +90,34 @@ def test_after_a_quarantine_a_single_failure_is_enough() -> None:
     run_scenario(scenario)
 
 
+def test_the_quarantine_lets_another_node_try_a_lone_resource() -> None:
+    """After an outage, only the node that tried last stays blocked. No other resource shows that it is at fault."""
+
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        blocked, tried = {"a", "b", "c"}, []
+
+        async def connect(hold: Hold) -> None:
+            tried.append(hold.node)
+            if hold.node in blocked:
+                raise FailedAttempt("403", 403, reached=True).attach(Temporary("403"))
+            await stay_open(hold)
+
+        for name in "abc":
+            cluster.add_node(name).actor.script = connect
+        cluster.lead(every_s=1.0)
+        cluster.add("r")
+        await asyncio.sleep(600)
+        assert set(tried) == blocked
+
+        blocked = {tried[-1]}
+        await until(lambda: cluster.is_open("r"), timeout_s=3 * SETTINGS["quarantine_s"])
+
+        assert cluster.claim("r").node not in blocked
+
+    run_scenario(scenario)
+
+
 def test_the_failure_of_a_living_node_is_remembered_for_ten_minutes() -> None:
     """Otherwise rebalancing would close a working connection every few seconds to retry that node."""
 
@@ -99,9 +127,11 @@ def test_the_failure_of_a_living_node_is_remembered_for_ten_minutes() -> None:
         cluster.add("r")
         cluster.add_node("b")
         await until(lambda: cluster.is_open("r", by="b"))
+        # Once the connection is stable, one report ends the failure record. That doesn't clear the node's failure.
+        await until(lambda: "r" not in cluster.state.failing, timeout_s=2 * STABLE_S)
         reports = len(cluster.reports())
 
-        await asyncio.sleep(RETENTION_S - 1)
+        await asyncio.sleep(RETENTION_S - 2 * STABLE_S)
         assert cluster.assignment("r").failed
 
         await until(lambda: not cluster.assignment("r").failed)

@@ -12,6 +12,7 @@ from pydrm.agent.health.self_check import SelfCheck
 from pydrm.core.commands.handles import GiveUp
 from pydrm.core.commands.nodes import Assess
 from pydrm.core.decide.placement.rebalance_delay import impaired
+from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.core.state.records.assignments import Phase
 from pydrm.errors import Temporary
 from tests.agent.agent_cluster import AgentCluster, local_node, run_scenario, until
@@ -20,7 +21,7 @@ from tests.agent.handles.handlers import opened
 Script = Callable[[Hold], Awaitable[None]]
 
 
-async def three_nodes(resources: int = 0, *, protocol: int = 3, **fields: object) -> AgentCluster:
+async def three_nodes(resources: int = 0, *, protocol: int = PROTOCOL, **fields: object) -> AgentCluster:
     cluster = AgentCluster()
     for name in "abc":
         cluster.add_node(name)
@@ -157,11 +158,7 @@ def test_an_impaired_node_that_restarts_gets_one_resource_before_its_share() -> 
 
         b.task.cancel()
         b.expire()
-        settings = cluster.state.settings
-        assert settings is not None
-        cluster.state.set_settings(replace(settings, protocol=1))  # nodes on this stage join as the first version
         cluster.add_node("b")
-        cluster.state.set_settings(settings)
 
         await until(lambda: loads(cluster)[1] > 0, timeout_s=120)
         assert loads(cluster)[1] == 1

@@ -12,7 +12,6 @@ from pydrm import HttpPoll, ResourceManager, Webhook, Websocket
 from pydrm.agent.handles.failure import FailedAttempt
 from pydrm.core.commands.nodes import Even, Join, Resign
 from pydrm.core.commands.resources import Place
-from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.core.state.records.assignments import Phase
 from pydrm.errors import DrmError
 from pydrm.handlers.websocket.kind import error_for
@@ -111,7 +110,7 @@ class Agents(AgentCluster):
 
     def __init__(self, trial, provider):
         super().__init__()
-        self.state.set_settings(replace(self.state.settings, protocol=PROTOCOL, lease_ttl_ms=LEASE_TTL_S * 1000))
+        self.state.set_settings(replace(self.state.settings, lease_ttl_ms=LEASE_TTL_S * 1000))
         self._trial = trial
         self._provider = provider
         self._random = Random(trial.seed)
@@ -123,7 +122,7 @@ class Agents(AgentCluster):
 
     def do(self, command):
         if isinstance(command, Join):
-            command = replace(command, protocol=PROTOCOL, lease_ttl_ms=LEASE_TTL_S * 1000)
+            command = replace(command, lease_ttl_ms=LEASE_TTL_S * 1000)
         return super().do(command)
 
     @contextlib.asynccontextmanager
