@@ -23,8 +23,8 @@ from benchmarks.engine.probe import Probe
 from pydrm import Resource, ResourceManager
 from pydrm.agent.budgets.shares import Shares
 from pydrm.agent.events.due import DueDeliveries
-from pydrm.agent.handles.hold import Hold
-from pydrm.agent.handles.kind import Kinds
+from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.kind import Kinds
 from pydrm.agent.lease.fence import Fence
 from pydrm.agent.lease.lease import Lease
 from pydrm.agent.move_log import MoveLog

@@ -7,7 +7,7 @@ Otherwise the first resources assigned to the node would have to wait for the im
 from contextlib import suppress
 from itertools import islice
 
-from pydrm.agent.handles.kind import Kinds
+from pydrm.agent.handles.interface.kind import Kinds
 from pydrm.core.state.state import State
 from pydrm.engine import Mailbox
 from pydrm.errors import ConfigurationError

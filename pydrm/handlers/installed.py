@@ -12,7 +12,7 @@ specification of packaging.python.org.
 from functools import cache
 from importlib.metadata import entry_points
 
-from pydrm.agent.handles.kind import Kind
+from pydrm.agent.handles.interface.kind import Kind
 from pydrm.errors import ConfigurationError
 from pydrm.system.clock import Clock, Random
 from pydrm.system.log import event, get_logger

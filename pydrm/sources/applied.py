@@ -8,7 +8,7 @@ ownership changes when the application adds the same resource.
 import asyncio
 from collections.abc import Mapping
 
-from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.handlers.fields.reader import FieldReader
 from pydrm.sources.fetching import Api, FetchedList

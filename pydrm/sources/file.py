@@ -8,10 +8,10 @@ stable for two consecutive checks, so that an in-place write can finish. An unre
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
-from pydrm.agent.handles.failure import Origin
-from pydrm.agent.handles.hold import Hold
-from pydrm.agent.handles.run import Call
-from pydrm.agent.handles.secret_policy import SecretPolicy
+from pydrm.agent.handles.app_code.run import Call
+from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.secret_policy import SecretPolicy
+from pydrm.agent.handles.outcomes.failure import Origin
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import Temporary
 from pydrm.handlers.fields.reader import FieldReader, anything, text, whole_number

@@ -14,9 +14,9 @@ from typing import Any
 
 import attrs
 
-from pydrm.agent.handles.failure import Origin
-from pydrm.agent.handles.hold import Hold
-from pydrm.agent.handles.run import AtRelease, run_app
+from pydrm.agent.handles.app_code.run import AtRelease, run_app
+from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.outcomes.failure import Origin
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import ConfigurationError
 from pydrm.handlers.blocking.calls import BlockingCalls

@@ -5,7 +5,7 @@ import functools
 from collections import defaultdict
 from itertools import pairwise
 
-from pydrm.agent.handles.failure import FailedAttempt
+from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.core.commands.resources import EndQuarantine
 from pydrm.errors import Temporary
 from tests.agent.agent_cluster import Actor, AgentCluster, run_scenario, until

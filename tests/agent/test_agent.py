@@ -10,7 +10,7 @@ from itertools import pairwise
 import pytest
 
 from pydrm.agent.agent import CLOSE_BATCH, OPEN_BATCH
-from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold
 from pydrm.agent.pacing.scheduler import FEW
 from pydrm.core.commands.handles import Release, Report
 from pydrm.core.state.records.assignments import Condition, Phase

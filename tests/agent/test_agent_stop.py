@@ -8,8 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from pydrm.agent.agent import LOSS_REPORT_S, Agent
-from pydrm.agent.handles.hooks import HoldHooks
-from pydrm.agent.handles.kind import HandlerOptions, Kinds
+from pydrm.agent.handles.app_code.hooks import HoldHooks
+from pydrm.agent.handles.interface.kind import HandlerOptions, Kinds
 from pydrm.agent.pacing.staggering import Staggering
 from pydrm.core.commands.handles import Release
 from pydrm.core.decide.protocol import PROTOCOL

@@ -10,8 +10,8 @@ from tests.support.waiting import PATIENCE_S
 # Each collection lets the other threads run, as any finalizer may. Their frames keep being freed.
 BUSY_PROCESS = """
 import asyncio, gc, threading, time, types
-from pydrm.agent.handles.leftovers import _scan
-from pydrm.agent.handles.run import CURRENT_HOLD
+from pydrm.agent.handles.app_code.leftovers import _scan
+from pydrm.agent.handles.app_code.run import CURRENT_HOLD
 from pydrm.agent.stalls import RunningTask
 
 def deep(levels):

@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from pydrm.agent.handles.attempts import Attempts
+from pydrm.agent.handles.parts.attempts import Attempts
 from pydrm.monitoring.meters import Meter
 from pydrm.system.clock import SystemClock
 

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from examples.minutely import hold_minutely
-from pydrm.agent.handles.hold import Hold
-from pydrm.agent.handles.kind import Kind, is_guarded
+from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.kind import Kind, is_guarded
 from pydrm.core.codec import decode_checkpoint
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.resource import Resource

@@ -16,7 +16,7 @@ from aiohttp import web
 from redis.asyncio import Redis
 
 from pydrm import ClusterRefused, Hold, Message, Permanent, Resource, ResourceManager, Temporary
-from pydrm.agent.handles import early_attempts
+from pydrm.agent.handles.parts import early_attempts
 from pydrm.agent.relay import reconnect
 from pydrm.handlers.webhook import judge
 from pydrm.handlers.websocket import failures
@@ -311,7 +311,7 @@ def test_idle_time_does_not_count_towards_disable_after() -> None:
 
 def test_history_has_the_close_code_of_a_replaced_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(failures, "UNAUTHORIZED_AFTER_S", 0)
-    monkeypatch.setattr("pydrm.agent.handles.progress.STABLE_S", 0)
+    monkeypatch.setattr("pydrm.agent.handles.outcomes.progress.STABLE_S", 0)
 
     async def scenario() -> None:
         account = Account()

@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 from pydrm import Hold, ResourceManager
-from pydrm.agent.handles.kind import is_guarded
+from pydrm.agent.handles.interface.kind import is_guarded
 
 LIMITS = Path(__file__).parents[2] / "docs" / "limits.md"
 

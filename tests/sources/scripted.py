@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from pydrm import Resource
-from pydrm.agent.handles.kind import Kinds
+from pydrm.agent.handles.interface.kind import Kinds
 from pydrm.core.codec import resource_of
 from pydrm.core.commands.request import Command
 from pydrm.core.commands.resources import AddResources

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from pydrm import Hold, Permanent, Resource
-from pydrm.agent.handles.secret_policy import SecretPolicy
+from pydrm.agent.handles.interface.secret_policy import SecretPolicy
 from pydrm.core.state.records.assignments import Condition
 from pydrm.handlers.custom import FunctionKind
 from pydrm.sources.file import FileOrigin

@@ -7,7 +7,7 @@ import pytest
 from aiohttp import web
 
 from pydrm import HttpSource, Resource
-from pydrm.agent.handles.outage_log import _WAYS_MAX, NAMED_MAX
+from pydrm.agent.handles.status.outage_log import _WAYS_MAX, NAMED_MAX
 from tests.scenarios.built_in_kinds.cluster import with_cluster
 
 pytestmark = pytest.mark.slow

@@ -9,7 +9,7 @@ import pytest
 
 from pydrm import Resource, ResourceManager
 from pydrm.admin import AdminServer
-from pydrm.agent.handles.secret_policy import SecretPolicy
+from pydrm.agent.handles.interface.secret_policy import SecretPolicy
 from pydrm.config import Config
 from pydrm.handlers.fields.secrets import SecretMissing, read_reference
 from pydrm.system.private_files import private_problem, protect, protect_data_dir

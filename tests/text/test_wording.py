@@ -4,7 +4,7 @@ from importlib.resources import files
 
 import pytest
 
-from pydrm.agent.handles.failure import FailedAttempt
+from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.core.decide.event_store import UNKNOWN, EventStoreDraft
 from pydrm.core.state.records import events
 from pydrm.core.state.state import State

@@ -5,7 +5,7 @@ import logging
 from collections.abc import Mapping
 from datetime import UTC, datetime
 
-from pydrm.agent.handles.run import log_context
+from pydrm.agent.handles.app_code.run import log_context
 from pydrm.system.log import quoted
 from pydrm.text.escaping import one_line, shortened
 

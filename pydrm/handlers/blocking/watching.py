@@ -12,7 +12,7 @@ from collections.abc import Callable
 from types import FrameType, ModuleType
 from typing import Any
 
-from pydrm.agent.handles.buffered import Repeat
+from pydrm.agent.handles.work.buffered import Repeat
 
 _HARMLESS_MODULES = ("builtins", "re")
 _HARMLESS_FUNCTIONS = (sys.setprofile, time.monotonic, time.time)

@@ -13,7 +13,7 @@ import enum
 
 import attrs
 
-from pydrm.agent.handles.replay import Replay
+from pydrm.agent.handles.work.replay import Replay
 from pydrm.handlers.delivery.callbacks import OnError
 
 

@@ -12,7 +12,7 @@ from typing import Any
 
 import attrs
 
-from pydrm.agent.handles.message import Message
+from pydrm.agent.handles.interface.message import Message
 from pydrm.core.state.records.resource import Json
 from pydrm.handlers.delivery.decoding import PositionFinder
 

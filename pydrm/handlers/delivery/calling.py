@@ -7,8 +7,8 @@
 import asyncio
 from typing import Any, NoReturn
 
-from pydrm.agent.handles.failure import FailedAttempt
-from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.errors import Fenced
 from pydrm.handlers.delivery.after_failure import Next, belongs_in_buffer, next_step
 from pydrm.handlers.delivery.callbacks import Retried

@@ -23,9 +23,9 @@ from functools import partial
 from math import inf
 
 from pydrm.agent.checkpoints.waiters import Waiter
-from pydrm.agent.handles.feed import Feed
-from pydrm.agent.handles.hold import Hold, log_fields
-from pydrm.agent.handles.message import Message
+from pydrm.agent.handles.interface.hold import Hold, log_fields
+from pydrm.agent.handles.interface.message import Message
+from pydrm.agent.handles.work.feed import Feed
 from pydrm.handlers.delivery.callbacks import Callback
 from pydrm.handlers.delivery.consumer import Consumer
 from pydrm.handlers.delivery.counters import Counts

@@ -12,10 +12,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, ClassVar
 
-from pydrm.agent.handles.failure import FailedAttempt
-from pydrm.agent.handles.hold import Hold, log_fields
-from pydrm.agent.handles.message import Message
-from pydrm.agent.handles.work_record import CALLBACK_SCOPES
+from pydrm.agent.handles.interface.hold import Hold, log_fields
+from pydrm.agent.handles.interface.message import Message
+from pydrm.agent.handles.outcomes.failure import FailedAttempt
+from pydrm.agent.handles.outcomes.work_record import CALLBACK_SCOPES
 from pydrm.core.state.records.failures import Scope
 from pydrm.core.state.records.resource import Json
 from pydrm.errors import Reconnect

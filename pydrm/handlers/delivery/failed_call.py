@@ -5,10 +5,10 @@ from collections.abc import Hashable
 
 import attrs
 
-from pydrm.agent.handles.exceptions import described, leaves, raised_by_app
-from pydrm.agent.handles.failure import RETRIED_CALLBACK, FailedAttempt, Origin, Step, decide
-from pydrm.agent.handles.hold import Hold
-from pydrm.agent.handles.redaction import without_secrets
+from pydrm.agent.handles.app_code.exceptions import described, leaves, raised_by_app
+from pydrm.agent.handles.app_code.redaction import without_secrets
+from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.outcomes.failure import RETRIED_CALLBACK, FailedAttempt, Origin, Step, decide
 from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
 from pydrm.core.state.records.failures import Scope
 from pydrm.errors import Temporary

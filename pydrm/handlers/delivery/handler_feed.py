@@ -35,16 +35,16 @@ from typing import Any
 
 import attrs
 
-from pydrm.agent.handles.exceptions import is_from_pydrm
-from pydrm.agent.handles.failure import FailedAttempt
-from pydrm.agent.handles.feed import Feed
+from pydrm.agent.handles.app_code.exceptions import is_from_pydrm
+from pydrm.agent.handles.app_code.run import CURRENT_CALL, CURRENT_HOLD, CURRENT_RUN
 from pydrm.agent.handles.handle import Handle
-from pydrm.agent.handles.hold import Hold, log_fields
-from pydrm.agent.handles.message import Message
-from pydrm.agent.handles.replay import Replay, replay_of_handler
-from pydrm.agent.handles.run import CURRENT_CALL, CURRENT_HOLD, CURRENT_RUN
-from pydrm.agent.handles.services import Deliver
-from pydrm.agent.handles.work_record import CALLBACK_SCOPES
+from pydrm.agent.handles.interface.hold import Hold, log_fields
+from pydrm.agent.handles.interface.message import Message
+from pydrm.agent.handles.outcomes.failure import FailedAttempt
+from pydrm.agent.handles.outcomes.work_record import CALLBACK_SCOPES
+from pydrm.agent.handles.parts.services import Deliver
+from pydrm.agent.handles.work.feed import Feed
+from pydrm.agent.handles.work.replay import Replay, replay_of_handler
 from pydrm.errors import Fenced, HandlerError, Permanent, Reconnect
 from pydrm.handlers.delivery.app_errors import for_handle
 from pydrm.handlers.delivery.call_queue import REDELIVERED_MAX, WAITING_MAX, CallQueue, HandlerMessage, calling_task

@@ -15,16 +15,16 @@ import attrs
 import msgspec
 from msgspec.structs import replace
 
-from pydrm.agent.handles.buffered import NO_BUFFER, Repeat, current_repeat
-from pydrm.agent.handles.bugs import log_bug
-from pydrm.agent.handles.exceptions import leaves, raised_by_app
-from pydrm.agent.handles.failure import FailedAttempt
-from pydrm.agent.handles.feed import NO_FEED
-from pydrm.agent.handles.hold import Hold
-from pydrm.agent.handles.message import Message
-from pydrm.agent.handles.run import is_failure, restore_cancellations
-from pydrm.agent.handles.running_work import NotCalled, lost_sends
-from pydrm.agent.handles.work_record import CALLBACK_SCOPES
+from pydrm.agent.handles.app_code.bugs import log_bug
+from pydrm.agent.handles.app_code.exceptions import leaves, raised_by_app
+from pydrm.agent.handles.app_code.run import is_failure, restore_cancellations
+from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.message import Message
+from pydrm.agent.handles.outcomes.failure import FailedAttempt
+from pydrm.agent.handles.outcomes.work_record import CALLBACK_SCOPES
+from pydrm.agent.handles.work.buffered import NO_BUFFER, Repeat, current_repeat
+from pydrm.agent.handles.work.feed import NO_FEED
+from pydrm.agent.handles.work.running_work import NotCalled, lost_sends
 from pydrm.core.state.records.failures import Scope
 from pydrm.errors import ClusterRefused, Fenced, Reconnect, Temporary, Unavailable
 from pydrm.handlers.delivery.after_failure import Facts, Next

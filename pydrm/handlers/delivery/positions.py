@@ -1,6 +1,6 @@
 """What the checkpoint of a hold says about its next connection. `Replay` has what follows from that."""
 
-from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold
 
 
 def is_position(checkpoint: object) -> bool:

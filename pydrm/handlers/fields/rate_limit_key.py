@@ -9,7 +9,7 @@ import re
 from functools import lru_cache
 from urllib.parse import urlsplit
 
-from pydrm.agent.handles.secret_policy import SECRET_SOURCES
+from pydrm.agent.handles.interface.secret_policy import SECRET_SOURCES
 from pydrm.core.decide.budgets import GROUP_CHARACTERS_MAX
 from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.fields.template import TemplateValues, names_in, render

@@ -18,8 +18,8 @@ from weakref import WeakValueDictionary
 
 import attrs
 
-from pydrm.agent.handles.run import CURRENT_HOLD
-from pydrm.agent.handles.secret_policy import SecretPolicy, policy_of
+from pydrm.agent.handles.app_code.run import CURRENT_HOLD
+from pydrm.agent.handles.interface.secret_policy import SecretPolicy, policy_of
 from pydrm.handlers.fields.secrets import SecretMissing, read_reference
 from pydrm.system.threads import Pool
 

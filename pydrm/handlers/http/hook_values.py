@@ -14,7 +14,7 @@ from urllib.parse import unquote, urlsplit
 
 import attrs
 
-from pydrm.agent.handles.running_work import Releasing
+from pydrm.agent.handles.work.running_work import Releasing
 from pydrm.errors import Temporary
 from pydrm.handlers.fields.checkpoint import checkpoint_text
 from pydrm.handlers.fields.reader import InvalidField, plain_headers

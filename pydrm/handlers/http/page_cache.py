@@ -22,7 +22,7 @@ from collections.abc import Awaitable, Callable
 
 import attrs
 
-from pydrm.agent.handles.failure import FailedAttempt
+from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.handlers.http.conditional import NO_VALIDATORS, Validators, redirect_digest, validators
 from pydrm.handlers.http.response import HttpResponse, all_lines
 

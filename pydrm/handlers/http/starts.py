@@ -14,7 +14,7 @@ start of a request is counted, so one that hangs delays no other.
 import asyncio
 from collections import deque
 
-from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold
 
 STARTS_MAX = 8
 REUSE_COST = 1 / 8

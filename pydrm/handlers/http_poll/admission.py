@@ -12,8 +12,8 @@ from collections.abc import Hashable
 
 import attrs
 
-from pydrm.agent.handles.failure import POLL, FailedAttempt
-from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.outcomes.failure import POLL, FailedAttempt
 from pydrm.errors import Temporary
 from pydrm.handlers.http_poll.circuit_breakers import Blocked, CircuitBreakers, DuePoll
 from pydrm.handlers.http_poll.failures import FAILED_WAIT_S, Failures

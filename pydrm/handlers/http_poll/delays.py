@@ -6,7 +6,7 @@ Unlike the delay of a failure, such a delay starts no cooldown for other polls.
 
 import attrs
 
-from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold
 from pydrm.handlers.http.rejection import failed_response
 from pydrm.handlers.http.response import HttpResponse
 from pydrm.handlers.http_poll.plan import PollPlan

@@ -17,7 +17,7 @@ import attrs
 from msgspec.structs import replace
 from multidict import CIMultiDict, CIMultiDictProxy
 
-from pydrm.agent.handles.failure import FailedAttempt
+from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.handlers.http.conditional import NO_VALIDATORS, Validators
 from pydrm.handlers.http.page_cache import CachedPage, PageCache, may_be_page_error
 from pydrm.handlers.http.response import HttpResponse, all_lines

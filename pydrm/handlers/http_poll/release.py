@@ -9,7 +9,7 @@ from contextlib import AbstractContextManager
 
 import attrs
 
-from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold
 from pydrm.handlers.http_poll.progress import Progress
 
 

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 import attrs
 from multidict import CIMultiDict, CIMultiDictProxy
 
-from pydrm.agent.handles.failure import FailedAttempt
-from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.errors import HandlerError
 from pydrm.handlers.delivery.calling import drop_if_fenced
 from pydrm.handlers.delivery.counters import Counts

@@ -9,8 +9,8 @@ import enum
 
 import attrs
 
-from pydrm.agent.handles.failure import FailedAttempt
-from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.handlers.http_poll.position import PollPosition
 
 # If the next poll is more than this many intervals away, the resource's detail explains why.

@@ -6,8 +6,8 @@ from typing import Any
 
 import attrs
 
-from pydrm.agent.handles.hold import Hold
-from pydrm.agent.handles.message import Message, MessageConnection
+from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.message import Message, MessageConnection
 
 
 @attrs.frozen

@@ -9,7 +9,7 @@ from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 from redis.exceptions import RedisError
 
-from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold
 from pydrm.handlers.net.abort import abort, expect_close
 from pydrm.handlers.net.connect import handing_over
 from pydrm.handlers.net.dial import dial

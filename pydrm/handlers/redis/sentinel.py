@@ -13,7 +13,7 @@ from collections.abc import Callable
 import attrs
 from redis.exceptions import AuthenticationError, RedisError
 
-from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold
 from pydrm.errors import Fenced
 from pydrm.handlers.redis.connection import GuardedConnection
 from pydrm.handlers.redis.server import ConnectionLost, RedisAddress, Sentinels

@@ -11,8 +11,8 @@ from importlib.util import find_spec
 
 import attrs
 
-from pydrm.agent.handles.failure import FailedAttempt, Origin
-from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.outcomes.failure import FailedAttempt, Origin
 from pydrm.core.state.records.resource import Resource
 from pydrm.errors import InvalidResource, Temporary
 from pydrm.handlers.fields.reader import FieldReader, template

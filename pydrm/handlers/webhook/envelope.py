@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 import attrs
 
-from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold
 from pydrm.errors import Permanent, Temporary
 from pydrm.handlers.fields.reader import read_held
 from pydrm.handlers.fields.route import Route, route_fields

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 
 import attrs
 
-from pydrm.agent.handles.failure import WEBHOOK, Decision, FailedAttempt, Step, decide
+from pydrm.agent.handles.outcomes.failure import WEBHOOK, Decision, FailedAttempt, Step, decide
 from pydrm.core.commands.event_store import Verdict
 from pydrm.core.state.records.events import Delivery, Event
 from pydrm.errors import HandlerError

@@ -18,7 +18,7 @@ from math import inf
 
 import attrs
 
-from pydrm.agent.handles.failure import FailedAttempt
+from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.handlers.webhook.schedule import UNSTEADY_S
 
 _GATEWAY_ERRORS = (502, 504)

@@ -12,8 +12,8 @@ from collections import defaultdict
 
 import attrs
 
-from pydrm.agent.handles.failure import FailedAttempt
-from pydrm.agent.handles.hold import Hold, log_fields
+from pydrm.agent.handles.interface.hold import Hold, log_fields
+from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.agent.reports.truncation import shown
 from pydrm.handlers.webhook.sender import NOT_SENT
 from pydrm.system.log import event, get_logger

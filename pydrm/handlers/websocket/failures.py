@@ -11,7 +11,7 @@ from http import HTTPStatus
 from websockets.exceptions import ConnectionClosed, InvalidStatus
 from websockets.frames import Close, CloseCode
 
-from pydrm.agent.handles.failure import FailedAttempt
+from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.core.state.records.failures import Scope
 from pydrm.handlers.http.rejection import failed_response, rejection
 from pydrm.handlers.net.connect import ProxyRefused

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from websockets.exceptions import InvalidURI
 from websockets.uri import WebSocketURI
 
-from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold
 from pydrm.errors import Temporary
 from pydrm.handlers.http.connect_hook import Connect
 from pydrm.handlers.http.hook_values import checked_headers, checked_max_age

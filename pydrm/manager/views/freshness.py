@@ -9,7 +9,7 @@ Decides whether a query may use this node's copy of the state. An outdated copy 
     Rule 4.  A request that accepts stale state gets any copy, so that operators can look at a cluster without quorum.
 """
 
-from pydrm.agent.handles.run import CURRENT_HOLD
+from pydrm.agent.handles.app_code.run import CURRENT_HOLD
 from pydrm.manager.dispatch import CutOff, NotLoaded
 from pydrm.manager.lifecycle.node import RunningNode
 from pydrm.system.admin_requests import ACCEPTS_STALE

@@ -15,8 +15,8 @@ import random
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, Protocol, overload
 
-from pydrm.agent.handles.hold import Hold
-from pydrm.agent.handles.kind import Kinds
+from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.kind import Kinds
 from pydrm.core.state.records.assignments import Condition, Phase
 from pydrm.core.state.records.definitions import SOURCE_PREFIX
 from pydrm.core.state.records.resource import Resource

@@ -14,8 +14,8 @@ from typing import cast
 from pydrm.agent.events.deliveries import Deliveries
 from pydrm.agent.events.due import DueDeliveries
 from pydrm.agent.events.publishing import Publishing
-from pydrm.agent.handles.kind import Kind, Kinds
-from pydrm.agent.handles.services import EventStoreAccess
+from pydrm.agent.handles.interface.kind import Kind, Kinds
+from pydrm.agent.handles.parts.services import EventStoreAccess
 from pydrm.agent.lease.fence import Fence
 from pydrm.agent.lease.lease import Lease
 from pydrm.agent.local_node import AgentSettings, LocalNode

@@ -12,13 +12,13 @@ from functools import partial
 from typing import Any
 
 from pydrm.agent.checkpoints.waiters import Waiter
-from pydrm.agent.handles.closing import CALLBACK_PART
+from pydrm.agent.handles.app_code.leftovers import Leftovers
+from pydrm.agent.handles.close.steps import CALLBACK_PART
 from pydrm.agent.handles.handle import Handle
-from pydrm.agent.handles.handle_status import HandleServices
-from pydrm.agent.handles.hold import Hold
-from pydrm.agent.handles.kind import Kind
-from pydrm.agent.handles.leftovers import Leftovers
-from pydrm.agent.handles.services import GroupBudget
+from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.kind import Kind
+from pydrm.agent.handles.parts.services import GroupBudget
+from pydrm.agent.handles.status.handle_status import HandleServices
 from pydrm.agent.lease.early_close import EarlyClose
 from pydrm.agent.lease.fence import Fence
 from pydrm.agent.lease.lease import Lease

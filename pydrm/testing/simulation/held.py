@@ -22,7 +22,7 @@ from functools import partial
 from math import floor
 from typing import cast
 
-from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold
 from pydrm.system.clock import Clock, Random
 from pydrm.testing.simulation.third_party import Connection, Host, SimThirdParty
 

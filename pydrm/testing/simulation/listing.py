@@ -12,7 +12,7 @@ from typing import Any, cast
 
 import attrs
 
-from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import Temporary
 from pydrm.handlers.fields.reader import FieldReader

@@ -15,7 +15,7 @@ from functools import partial
 
 import attrs
 
-from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold
 from pydrm.core.state.records.events import DeliveryState
 from pydrm.core.state.state import State
 from pydrm.engine import resource_of

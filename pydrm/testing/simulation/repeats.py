@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable
 
 import attrs
 
-from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold
 from pydrm.core.state.state import State
 
 __all__ = ["Repeats", "Request"]

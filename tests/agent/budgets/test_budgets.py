@@ -8,7 +8,7 @@ import attrs
 import pytest
 from msgspec.structs import replace
 
-from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold
 from pydrm.agent.leader.budgets import BudgetWatch
 from pydrm.core.commands.budgets import EndHour, HoldBack, ReturnPermits, TakePermits
 from pydrm.core.commands.request import Command

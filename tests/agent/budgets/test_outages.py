@@ -9,7 +9,7 @@ import pytest
 
 from pydrm.agent.budgets import reconnect_spread
 from pydrm.agent.budgets.host_health import HostHealth
-from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold
 from pydrm.agent.outages import CONFIRM_S
 from pydrm.core.state.records.assignments import Assignment, Condition, Holder, Phase
 from pydrm.core.state.records.definitions import Definition, Record

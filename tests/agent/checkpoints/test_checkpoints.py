@@ -6,7 +6,7 @@ import pytest
 
 from pydrm.agent.checkpoints.checkpoints import BATCHED_MIN
 from pydrm.agent.checkpoints.waiters import RESOLVE_BATCH
-from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold
 from pydrm.core.codec import decode_checkpoint
 from pydrm.core.commands.handles import SaveCheckpoints
 from pydrm.core.state.records.checkpoints import CHECKPOINT_BYTES_MAX

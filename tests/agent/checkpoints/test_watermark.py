@@ -6,7 +6,7 @@ import contextlib
 import pytest
 
 from pydrm.agent.checkpoints.waiters import RESOLVE_BATCH
-from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold
 from pydrm.core.codec import encode_checkpoint
 from pydrm.core.commands.handles import RaiseWatermark
 from pydrm.errors import Fenced, InvalidResource

@@ -5,8 +5,8 @@ import inspect
 from collections.abc import Callable
 from types import SimpleNamespace
 
-from pydrm.agent.handles.hold import Hold
-from pydrm.agent.handles.progress import Progress
+from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.outcomes.progress import Progress
 from pydrm.core.commands.handles import GiveUp
 from pydrm.monitoring.meters import Meter
 from tests.agent.agent_cluster import Actor, AgentCluster, run_scenario, until

@@ -6,11 +6,11 @@ from functools import partial
 from types import SimpleNamespace
 from unittest.mock import Mock
 
+from pydrm.agent.handles.app_code.leftovers import Leftovers
 from pydrm.agent.handles.handle import NO_HOOKS, Handle
-from pydrm.agent.handles.handle_status import HandleServices
-from pydrm.agent.handles.hold import Hold
-from pydrm.agent.handles.leftovers import Leftovers
-from pydrm.agent.handles.services import CheckpointStore
+from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.parts.services import CheckpointStore
+from pydrm.agent.handles.status.handle_status import HandleServices
 from pydrm.agent.lease.early_close import EarlyClose
 from pydrm.agent.lease.fence import Fence
 from pydrm.agent.lease.lease import Lease

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from pydrm.agent.handles.hooks import HoldHooks
-from pydrm.agent.handles.run import CURRENT_RUN
+from pydrm.agent.handles.app_code.hooks import HoldHooks
+from pydrm.agent.handles.app_code.run import CURRENT_RUN
 from pydrm.core.state.records.assignments import Condition
 from pydrm.errors import Permanent
 from tests.agent.handles.handlers import forever, logged_runs, no_route

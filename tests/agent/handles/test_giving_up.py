@@ -4,9 +4,9 @@ Resources that one node, or every node, cannot open.
 
 import asyncio
 
-from pydrm.agent.handles.failure import FailedAttempt
-from pydrm.agent.handles.hold import Hold
-from pydrm.agent.handles.progress import STABLE_S
+from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.outcomes.failure import FailedAttempt
+from pydrm.agent.handles.outcomes.progress import STABLE_S
 from pydrm.agent.handles.retry_schedule import FAILING_S
 from pydrm.agent.health.stability import RETENTION_S
 from pydrm.agent.leader.quarantines import QuarantineWatch

@@ -7,9 +7,9 @@ import time
 
 import pytest
 
-from pydrm.agent.handles.failure import DELAY_MAX_S
-from pydrm.agent.handles.hold import Hold
-from pydrm.agent.handles.kind import Kind, Kinds
+from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.kind import Kind, Kinds
+from pydrm.agent.handles.outcomes.failure import DELAY_MAX_S
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.resource import Resource
 from pydrm.errors import Permanent, Temporary

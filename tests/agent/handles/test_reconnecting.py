@@ -5,9 +5,9 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from pydrm.agent.handles.failure import FailedAttempt
-from pydrm.agent.handles.feed import Feed
-from pydrm.agent.handles.hooks import HoldHooks
+from pydrm.agent.handles.app_code.hooks import HoldHooks
+from pydrm.agent.handles.outcomes.failure import FailedAttempt
+from pydrm.agent.handles.work.feed import Feed
 from pydrm.core.state.records.assignments import Condition
 from pydrm.errors import Elsewhere, Permanent, Reconnect, Temporary
 from tests.agent.handles.handlers import forever, logged_runs, no_route

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from pydrm.agent.handles.failure import FailedAttempt
+from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.core.state.records.failures import Scope
 from pydrm.errors import Elsewhere, Reconnect, Temporary
 from pydrm.system.backoff import Backoff

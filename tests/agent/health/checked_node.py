@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 from msgspec.structs import replace
 
-from pydrm.agent.handles.attempts import Attempts
-from pydrm.agent.handles.failure import FailedAttempt
-from pydrm.agent.handles.traits import traits_of
+from pydrm.agent.handles.outcomes.failure import FailedAttempt
+from pydrm.agent.handles.parts.attempts import Attempts
+from pydrm.agent.handles.parts.traits import traits_of
 from pydrm.agent.health.self_check import SelfCheck
 from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.core.state.changes import AssignmentChanged, AssignmentDropped, Cause, Defined, ImpairmentChanged, Undefined

@@ -5,8 +5,8 @@ from itertools import count
 
 import pytest
 
-from pydrm.agent.handles.failure import FailedAttempt
-from pydrm.agent.handles.work_record import HANG_S
+from pydrm.agent.handles.outcomes.failure import FailedAttempt
+from pydrm.agent.handles.outcomes.work_record import HANG_S
 from pydrm.agent.reports.report_queue import PACE_S
 from pydrm.core.state.records.failures import Origin, Scope
 from pydrm.errors import Reconnect, Temporary

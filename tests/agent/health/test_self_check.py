@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 from msgspec.structs import replace
 
-from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold
 from pydrm.agent.handles.retry_schedule import FAILING_S
 from pydrm.agent.health.self_check import SelfCheck
 from pydrm.core.commands.handles import GiveUp

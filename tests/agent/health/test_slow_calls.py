@@ -7,7 +7,7 @@ import random
 import pytest
 
 from pydrm import Message
-from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold
 from pydrm.agent.health.slow_calls import LOST, SLOW, SLOW_CALL_S
 from pydrm.core.state.records.assignments import Condition
 from pydrm.handlers.delivery.callbacks import Retried

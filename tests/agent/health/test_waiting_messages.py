@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 from types import SimpleNamespace
 
-from pydrm.agent.handles.life_cycle import Phase
+from pydrm.agent.handles.status.life_cycle import Phase
 from pydrm.agent.health.waiting_messages import CHECK_S, WaitingMessages
 from pydrm.core.commands.handles import HandleReport, Report
 from pydrm.core.commands.settings import RaiseProtocol

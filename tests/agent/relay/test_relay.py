@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from pydrm.agent.handles.hold import Hold
-from pydrm.agent.handles.progress import STABLE_S
+from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.outcomes.progress import STABLE_S
 from pydrm.core.commands.handles import GiveUp
 from pydrm.core.state.records.assignments import Phase
 from pydrm.errors import Reconnect

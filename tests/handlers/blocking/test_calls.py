@@ -10,8 +10,8 @@ from functools import partial, wraps
 import pytest
 
 from pydrm import Message, Resource, Temporary
-from pydrm.agent.handles.run import AppFailed, run_app
-from pydrm.agent.handles.running_work import Releasing
+from pydrm.agent.handles.app_code.run import AppFailed, run_app
+from pydrm.agent.handles.work.running_work import Releasing
 from pydrm.handlers.blocking import functions
 from pydrm.handlers.blocking.functions import CallbackThreads
 from pydrm.handlers.delivery.calling import CallbackFailed, MessageCall

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from pydrm.agent.handles.buffered import Repeat
+from pydrm.agent.handles.work.buffered import Repeat
 from pydrm.handlers.blocking.watching import watched
 
 

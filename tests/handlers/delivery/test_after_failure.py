@@ -12,7 +12,7 @@ import simplejson
 import ujson
 
 from pydrm import ConfigurationError, Temporary, Unavailable
-from pydrm.agent.handles.replay import Replay
+from pydrm.agent.handles.work.replay import Replay
 from pydrm.handlers.delivery.after_failure import Facts, Next, next_step
 from pydrm.handlers.delivery.error_classes import blames_data, is_outage
 

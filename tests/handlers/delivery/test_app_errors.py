@@ -7,7 +7,7 @@ import pytest
 from aiohttp import web
 
 from pydrm import Elsewhere, Permanent, Reconnect, Resource, Temporary
-from pydrm.agent.handles.failure import FailedAttempt, Origin
+from pydrm.agent.handles.outcomes.failure import FailedAttempt, Origin
 from pydrm.errors import HandlerError
 from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.http_stream.kind import HttpStreamKind

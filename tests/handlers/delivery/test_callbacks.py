@@ -5,7 +5,7 @@ import contextlib
 
 import pytest
 
-from pydrm.agent.handles.message import Message
+from pydrm.agent.handles.interface.message import Message
 from pydrm.errors import ConfigurationError
 from pydrm.handlers.delivery.callbacks import Callbacks
 from tests.handlers.delivery.feed import Feed

@@ -7,7 +7,7 @@ import logging
 import pytest
 
 from pydrm import Message, Temporary
-from pydrm.agent.handles.bugs import LOG_INTERVAL_S
+from pydrm.agent.handles.app_code.bugs import LOG_INTERVAL_S
 from pydrm.handlers.delivery.calling import CallbackFailed, MessageCall
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.failure_log import QUIET_S

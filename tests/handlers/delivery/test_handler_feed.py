@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from pydrm import Fenced, Permanent, Reconnect, Resource, Temporary, log_context
-from pydrm.agent.handles.run import CURRENT_RUN
+from pydrm.agent.handles.app_code.run import CURRENT_RUN
 from pydrm.handlers import installed
 from pydrm.handlers.custom import FunctionKind
 from pydrm.handlers.delivery import space

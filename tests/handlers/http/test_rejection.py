@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from pydrm import Permanent, Reconnect
-from pydrm.agent.handles.failure import FailedAttempt
+from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.handlers.http.rejection import error_for
 
 

@@ -19,7 +19,7 @@ from websockets.exceptions import InvalidURI
 from websockets.headers import build_host
 
 from pydrm import InvalidResource, Resource
-from pydrm.agent.handles.secret_policy import SecretPolicy
+from pydrm.agent.handles.interface.secret_policy import SecretPolicy
 from pydrm.handlers.fields.address_guard import address_problem
 from pydrm.handlers.fields.reader import checked_url
 from pydrm.handlers.http.client import _parsed

@@ -13,7 +13,7 @@ import pytest
 from redis import Redis
 
 from pydrm import RedisPubsub, RedisStream, ResourceManager
-from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold
 from pydrm.handlers.redis import sentinel as discovery
 from tests.handlers.self_signed import SelfSigned
 from tests.sources.build import detail, manager

@@ -8,7 +8,7 @@ from aiohttp import web
 
 from pydrm import Temporary, Webhook
 from pydrm.agent.events.deliveries import DeliveryAccess
-from pydrm.agent.handles.failure import FailedAttempt
+from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.handlers.webhook.schedule import CatchUp
 from tests.handlers.virtual_node import run
 from tests.handlers.webhook.customer import hook

@@ -6,7 +6,7 @@ import attrs
 import pytest
 
 from pydrm import Elsewhere, Permanent, Reconnect, Temporary
-from pydrm.agent.handles.failure import FailedAttempt
+from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.core.commands.event_store import Verdict
 from pydrm.core.state.records.events import Delivery, Event
 from pydrm.core.state.records.failures import Scope

@@ -8,7 +8,7 @@ import pytest
 from aiohttp import web
 
 from pydrm import Webhook
-from pydrm.agent.handles.failure import FailedAttempt
+from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.handlers.webhook.overload import Overload
 from tests.handlers.virtual_node import run
 from tests.handlers.webhook.deliveries import SECRET

@@ -6,7 +6,7 @@ from typing import Any
 
 from websockets.asyncio.server import Server, ServerConnection, serve
 
-from pydrm.agent.handles.message import Message
+from pydrm.agent.handles.interface.message import Message
 from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.websocket.kind import WebsocketKind
 

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from pydrm.agent.handles.kind import Kinds
+from pydrm.agent.handles.interface.kind import Kinds
 from pydrm.agent.lease.lease import Lease
 from pydrm.config.config import Config
 from pydrm.errors import ConfigurationError

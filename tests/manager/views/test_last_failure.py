@@ -9,7 +9,7 @@ import pytest
 
 from pydrm import Resource, Temporary
 from pydrm.admin.requests.read_only import IS_READ_ONLY, visible
-from pydrm.agent.handles.handle_status import STILL_RUNNING
+from pydrm.agent.handles.status.handle_status import STILL_RUNNING
 from pydrm.core.state.changes import Cause
 from pydrm.core.state.history import Happened, HistoryRow
 from pydrm.core.state.records.failures import Failing, Fault

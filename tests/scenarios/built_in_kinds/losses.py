@@ -12,7 +12,7 @@ from unittest import mock
 
 from aiohttp import web
 
-from pydrm.agent.handles.run import CURRENT_HOLD
+from pydrm.agent.handles.app_code.run import CURRENT_HOLD
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.handler_feed import HandlerFeed
 from pydrm.handlers.delivery.retry_buffer import RetryBuffer

@@ -6,7 +6,7 @@ import logging
 import pytest
 
 from pydrm import Fenced, Resource
-from pydrm.agent.handles.own_cooldown import OwnCooldown
+from pydrm.agent.handles.parts.own_cooldown import OwnCooldown
 from pydrm.system.clock import SystemClock
 from pydrm.testing.recorded import RecordedHold
 from tests.scenarios.built_in_kinds.cluster import with_cluster

@@ -17,7 +17,7 @@ import pytest
 from aiohttp import web
 
 from pydrm import HttpPoll, InvalidResource, Resource, ResourceManager
-from pydrm.agent.handles.secret_policy import SecretPolicy
+from pydrm.agent.handles.interface.secret_policy import SecretPolicy
 from pydrm.handlers.fields import secrets, template
 from pydrm.handlers.fields.route import Route
 from pydrm.handlers.redis.connection import GuardedConnection

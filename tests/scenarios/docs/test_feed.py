@@ -8,7 +8,7 @@ import pytest
 from aiohttp import web
 
 from pydrm import HttpPoll, Resource
-from pydrm.agent.handles.failure import DOUBLED_FIRST_S
+from pydrm.agent.handles.outcomes.failure import DOUBLED_FIRST_S
 from tests.scenarios.built_in_kinds.cluster import with_cluster
 from tests.scenarios.docs.printed import printed
 

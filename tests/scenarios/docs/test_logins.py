@@ -17,7 +17,7 @@ from strawberry.aiohttp.views import GraphQLView
 from strawberry.exceptions import ConnectionRejectionError
 
 from pydrm import ResourceManager, Unavailable
-from pydrm.agent.handles.failure import ForbiddenAddress
+from pydrm.agent.handles.outcomes.failure import ForbiddenAddress
 from pydrm.handlers.fields.address_guard import AddressGuard
 from tests.handlers.http_server import site
 from tests.scenarios.docs.pages import blocks

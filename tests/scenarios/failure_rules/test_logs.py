@@ -18,7 +18,7 @@ from math import ceil
 import pytest
 
 from pydrm import Resource
-from pydrm.agent.handles.outage_log import COUNT_INTERVAL_S
+from pydrm.agent.handles.status.outage_log import COUNT_INTERVAL_S
 from pydrm.testing.ports import Ports
 from tests.scenarios.built_in_kinds.cluster import run
 from tests.scenarios.failure_rules.sites import CALLBACKS, SITES

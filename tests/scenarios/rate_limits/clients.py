@@ -9,7 +9,7 @@ from random import Random
 from msgspec.structs import replace
 
 from pydrm import HttpPoll, ResourceManager, Webhook, Websocket
-from pydrm.agent.handles.failure import FailedAttempt
+from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.core.commands.nodes import Even, Join, Resign
 from pydrm.core.commands.resources import Place
 from pydrm.core.state.records.assignments import Phase

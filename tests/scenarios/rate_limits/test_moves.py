@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from pydrm import Websocket
-from pydrm.agent.handles.kind import HandlerOptions
+from pydrm.agent.handles.interface.kind import HandlerOptions
 from pydrm.core.commands.budgets import HoldBack
 from pydrm.core.commands.handles import Postpone
 from pydrm.core.protocol_history import Since

@@ -11,7 +11,7 @@ from typing import Any
 import attrs
 
 from pydrm import Hold, OutgoingRequest, Resource, ResourceManager, Temporary
-from pydrm.agent.handles.failure import FailedAttempt
+from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.core.decide.placement.rebalance_delay import impaired
 from pydrm.handlers.base import held_back_as
 from pydrm.handlers.fields.route import DIRECT

@@ -17,7 +17,7 @@ from pydrm.agent.checkpoints.checkpoints import Checkpoints
 from pydrm.agent.checkpoints.watermark import RisingWatermark
 from pydrm.agent.events.deliveries import DeliveryAccess
 from pydrm.agent.events.store_log import StoreLog
-from pydrm.agent.handles.before_close import BeforeClose
+from pydrm.agent.handles.close.before_close import BeforeClose
 from pydrm.agent.health.waiting_messages import WaitingMessages
 from pydrm.agent.leader import exits
 from pydrm.agent.leader.leases import LeaseWatch

@@ -7,7 +7,7 @@ from itertools import pairwise
 import pytest
 
 from pydrm import ClusterRefused, Hold, Permanent, Resource, ResourceManager, Temporary
-from pydrm.agent.handles.early_attempts import SPACING_S
+from pydrm.agent.handles.parts.early_attempts import SPACING_S
 from pydrm.testing.simulation import SimulatedCluster
 from pydrm.testing.simulation.host import SimHost
 from tests.scenarios.simulation.build import TTL_S

@@ -24,8 +24,8 @@ from websockets.extensions.permessage_deflate import PerMessageDeflate, enable_c
 from websockets.frames import CloseCode, Frame, Opcode
 from websockets.protocol import State
 
-from pydrm.agent.handles.failure import ERROR_BODY_S
-from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.outcomes.failure import ERROR_BODY_S
 from pydrm.handlers.net.abort import expect_close
 from pydrm.handlers.net.connect import Target, connect_to, proxy_for
 from pydrm.handlers.net.dial import guarded_look_up

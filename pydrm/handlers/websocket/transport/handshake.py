@@ -17,7 +17,7 @@ from websockets.headers import build_authorization_basic, build_extension, build
 from websockets.http11 import USER_AGENT, Response
 from websockets.utils import accept_key
 
-from pydrm.agent.handles.failure import ERROR_BODY_BYTES_MAX
+from pydrm.agent.handles.outcomes.failure import ERROR_BODY_BYTES_MAX
 from pydrm.handlers.http.response import HEAD_END, header_fields
 from pydrm.handlers.websocket.endpoint import Endpoint
 

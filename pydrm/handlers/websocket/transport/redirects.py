@@ -13,7 +13,7 @@ from websockets.exceptions import InvalidHandshake, InvalidStatus
 from websockets.headers import build_authorization_basic, build_host
 lazy from multidict import CIMultiDict
 
-from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold
 from pydrm.handlers.fields.route import CLIENT_CERTIFICATE, tls_files
 from pydrm.handlers.http.redirects import Request, follow_redirects, is_redirect, redirect_note, target_of
 from pydrm.handlers.http.response import HttpResponse, RequestFailed

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from websockets.asyncio.server import ServerConnection, serve
 
-from pydrm.agent.handles.message import Message
+from pydrm.agent.handles.interface.message import Message
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.delivery.callbacks import Callbacks

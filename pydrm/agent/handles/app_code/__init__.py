@@ -1,0 +1,1 @@
+"""How is the application's code called, and what becomes of its exceptions, sockets and tasks?"""

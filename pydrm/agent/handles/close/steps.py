@@ -1,0 +1,189 @@
+"""
+What a planned close waits for before it cancels the handler, and until when. A restart takes the same steps.
+
+    step                                               ends at                      by default, after
+    1. `before_close` runs                             `before_close_at`            5 s
+    2. a feed that is behind works as usual            `backlog_at`                 the same 5 s
+    3. no new work starts; hooks and senders finish    `work_at`                    20 s
+    4. queued and buffered messages are called         `Deadlines.queue_at`         1 s more, from step 3's start
+    5. the last callback finishes                      its start + `callback_s`     1.8 s more
+    6. the handler is cancelled, and closes            what `finish_work` returns   the rest of 2 s
+
+A step that has nothing to wait for takes no time. So the last three count from their own start, or an idle resource
+whose handler hangs would keep its successor waiting for all of `drain_timeout`.
+"""
+
+import asyncio
+from collections.abc import Callable
+from math import inf
+
+import attrs
+
+from pydrm.agent.handles.interface.hold import Hold, log_fields
+from pydrm.agent.reconcile import Ending
+from pydrm.system.log import event, get_logger
+
+logger = get_logger(__name__)
+
+# The fraction of the close timeout for a running callback. The rest is for closing the connection.
+CALLBACK_PART = 0.9
+
+# The fraction of the close timeout in which callbacks may start for queued messages. Their time comes on top.
+QUEUE_PART = 0.5
+
+# The fraction of the drain timeout for which `before_close` and a backlog may delay a close. A stop counts it from its
+# own start, so that by default it still ends within the 10 s that Docker allows.
+GRACE_PART = 0.25
+
+# A release that waits longer than this for a hook reports it, which costs a Raft log entry.
+HOOK_SHOWN_S = 0.5
+
+
+@attrs.frozen
+class Deadlines:
+    """
+    The times of one close, on the node's clock. Create it with `of`.
+
+    Attributes:
+        total_at: When steps 1 and 6 together must have ended, so that a stopping node still has time to force-close
+            the handler and release the resource.
+        close_s: How long the callback and the handler may take together.
+    """
+
+    before_close_at: float
+    backlog_at: float
+    work_at: float
+    total_at: float
+    close_s: float
+
+    @classmethod
+    def of(cls, now: float, *, close_timeout_s: float, drain_timeout_s: float, left_s: float) -> Deadlines:
+        """Return those of a close that begins *now*, when *left_s* remain of the node's *drain_timeout_s*."""
+        backlog_at = now + min(left_s, drain_timeout_s) - (1 - GRACE_PART) * drain_timeout_s
+        before_close_at = max(now + CALLBACK_PART * max(min(close_timeout_s, left_s), 0.0), backlog_at)
+        return cls(before_close_at, backlog_at, now + left_s, now + max(close_timeout_s, left_s), close_timeout_s)
+
+    def after_before_close(self, now: float) -> Deadlines:
+        """Return the deadlines that remain if step 1 ends *now*."""
+        # A blocked event loop must not use up the handler's part.
+        ended_at = min(now, self.before_close_at)
+        close_s = min(self.close_s, self.total_at - ended_at)
+        return attrs.evolve(self, work_at=self.work_at + now - ended_at, close_s=close_s)
+
+    def without_work(self, now: float) -> Deadlines:
+        """Return these deadlines with no time for steps 2 to 4, because a call has hung."""
+        return attrs.evolve(self, backlog_at=now, work_at=now)
+
+    @property
+    def callback_s(self) -> float:
+        return CALLBACK_PART * self.close_s
+
+    @property
+    def queue_s(self) -> float:
+        return QUEUE_PART * self.close_s
+
+    def queue_at(self, now: float, ending: Ending) -> float:
+        """Return when step 4 ends if it begins *now*."""
+        ends_at = now + self.queue_s
+        # With an overlap, the next holder gets the new messages. So step 2 is skipped, and this one gets its time.
+        if ending is Ending.OVERLAP:
+            ends_at = max(ends_at, self.backlog_at)
+        return min(ends_at, self.work_at)
+
+
+async def finish_work(hold: Hold, deadlines: Deadlines, ending: Ending, show: Callable[[str], None]) -> float:
+    """
+    Take steps 2 to 5, and return the seconds that are left for step 6. Call *show* with a detail if a hook is slow.
+
+    Unless the *ending* is `DISCARD`, the queued messages that might be lost are delivered.
+    """
+    running, clock = hold._calls, hold._clock
+    if ending is not Ending.DISCARD and not running.is_closing:
+        await _work_off(hold, deadlines, ending)
+
+    now = clock.now()
+    queue_s = max(deadlines.queue_at(now, ending) - now, 0.0)
+    running.close()
+    if ending is Ending.OVERLAP:
+        await running.feed.wait_for_pause(now + queue_s)
+    if ending is not Ending.DISCARD:
+        running.drain(now + queue_s, overlaps=ending is Ending.OVERLAP)
+
+    await _finish_hooks(hold, deadlines, show)
+    running.stop_messages()
+    return await _finish_callbacks(hold, deadlines, queue_s)
+
+
+async def _work_off(hold: Hold, deadlines: Deadlines, ending: Ending) -> None:
+    """Take step 2. A feed is behind if its unsaved messages take longer than step 4 would give them."""
+    running, clock = hold._calls, hold._clock
+    # A close ends the retries, and with them the queue. So they get their turn now, also before an overlap ends.
+    is_blocked = (running.is_retrying or running.buffer.waiting > 0) and bool(running.unsaved)
+    needs_time = ending is Ending.HANDOFF or is_blocked
+    if not needs_time or clock.now() >= deadlines.backlog_at:
+        return
+    if running.is_retrying and is_blocked:
+        hold._attempts.early.request()
+    if running.has_hung:
+        return
+
+    def is_done() -> bool:
+        left = running.unsaved
+        return not left or left.start >= waiting.stop
+
+    backlog_max = inf
+    loop = asyncio.get_running_loop()
+    ends_at = loop.time() + deadlines.backlog_at - clock.now()
+    with running.working_off():
+        while running.unsaved and (left_s := ends_at - loop.time()) > 0:
+            running.feed.read_ahead()
+            waiting = running.unsaved
+            if running.buffer.is_failing:
+                # Its backlog grows however fast the callback is, and the outage may still end.
+                backlog_max = inf
+            elif backlog_max == inf:
+                backlog_max = len(waiting)
+            elif len(waiting) > backlog_max:
+                return  # the callback is too slow, so waiting would only lose more
+            if await running.until(is_done, min(deadlines.queue_s, left_s)):
+                return
+
+
+async def _finish_hooks(hold: Hold, deadlines: Deadlines, show: Callable[[str], None]) -> None:
+    """Take step 3, in two parts so that only a long wait is shown."""
+    running, clock = hold._calls, hold._clock
+    if await running.wait_for_hook(min(deadlines.work_at - clock.now(), HOOK_SHOWN_S)):
+        return
+    show(f"waiting for {running.label} to finish")
+    if not await running.wait_for_hook(deadlines.work_at - clock.now()):
+        _warn_overdue(hold, f"{running.label} did not finish within drain_timeout and is cancelled")
+
+
+async def _finish_callbacks(hold: Hold, deadlines: Deadlines, queue_s: float) -> float:
+    """Wait for the end of step 4, which takes at most *queue_s*, and take step 5. Return the seconds for step 6."""
+    running, clock = hold._calls, hold._clock
+    if not running.is_calling and not running.has_more:
+        return deadlines.close_s
+
+    # The running callback has returned once the queue's next one begins. A poll has no queue, and all callbacks for its
+    # response share the timeout.
+    began_at = clock.now()
+    has_queue = running.feed.HAS_QUEUE or running.buffer.waiting > 0
+    has_returned = await running.until(
+        lambda: not running.is_calling or (has_queue and running.callback_began_at > began_at),
+        max(deadlines.callback_s, queue_s) if running.has_more else deadlines.callback_s,
+    )
+    left_s = deadlines.close_s - min(clock.now() - began_at, deadlines.callback_s)
+
+    # The queue's last callback gets as long as the first, from its own start.
+    if has_returned:
+        await running.until(lambda: not running.has_more, queue_s)
+        last_at = running.callback_began_at + deadlines.callback_s
+        has_returned = await running.until(lambda: not running.is_running, last_at - clock.now())
+    if not has_returned:
+        _warn_overdue(hold, "a callback did not finish within close_timeout and is cancelled")
+    return left_s
+
+
+def _warn_overdue(hold: Hold, text: str) -> None:
+    logger.warning("%s", text, extra=event("callback.overdue", log_fields(hold)))

@@ -1,0 +1,158 @@
+"""
+Restricts which environment variables and files on this node definitions may reference.
+
+A definition references secrets as `{env:NAME}` and `{file:PATH}`, and also names the host that they are sent to.
+Any text can be a reference, even a customer's, so none is read unless a setting allows it. That is checked whenever a
+secret is read, which doesn't depend on how a kind parses its fields, and notices a symlink that has changed. A limit
+that is set is also checked before any handler runs, because a custom kind may resolve references itself.
+"""
+
+import os
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
+from weakref import WeakKeyDictionary
+
+import msgspec
+
+from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.kind import Kind, guarded_ports, is_guarded
+from pydrm.core.state.records.resource import Json, Resource
+from pydrm.errors import Temporary
+from pydrm.system.private_files import private_problem
+from pydrm.system.threads import to_thread
+
+# Secrets are read from environment variables or from files.
+SECRET_SOURCES: tuple[str, ...] = ("env", "file")
+
+# A reference to a secret: its source, and a name or a path. Kinds and sources use this pattern or a stricter one, so
+# the policy below covers every reference that is resolved.
+REFERENCE = re.compile(rf"\{{({'|'.join(SECRET_SOURCES)}):([^{{}}]*)\}}")
+
+
+class SecretPolicy(msgspec.Struct, frozen=True):
+    """
+    Attributes:
+        variables: The prefixes of the variables that may be read; None: no variable.
+        directories: The directories whose files may be read, after links are followed. None: no file through a
+            reference, but any through a field that is a path, except the node's own; see `pydrm.system.private_files`.
+    """
+
+    variables: Sequence[str] | None = None
+    directories: Sequence[Path] | None = None
+
+    @property
+    def is_limited(self) -> bool:
+        """Whether any limit is set."""
+        return self.variables is not None or self.directories is not None
+
+    def problem(self, resource: Resource) -> str:
+        """Return why *resource* must not be opened on this node, or "" if it is allowed. May block on file I/O."""
+        for source, name in _references(dict(resource.fields)):
+            if not self._unset(source, name) and (problem := self.reference_problem(source, name)):
+                return problem
+        return ""
+
+    def missing_setting(self, value: Json) -> str:
+        """Return which setting a reference in *value* needs, if that is unset, or else ""."""
+        return next(filter(None, (self._unset(source, name) for source, name in _references(value))), "")
+
+    def reference_problem(self, source: str, name: str) -> str:
+        """Return why `{source:name}` must not be read, or "" if it is allowed. May block on file I/O."""
+        if unset := self._unset(source, name):
+            return unset
+        problem = self.variable_problem(name) if source == "env" else self.file_problem(name)
+        return f"{{{source}:{name}}} {problem}" if problem else ""
+
+    def variable_problem(self, name: str) -> str:
+        """Return why the variable *name* must not be read, or "" if it is allowed."""
+        if any(name.startswith(prefix) for prefix in self.variables or ()):
+            return ""
+        return "may not be read here: readable_variables does not allow it"
+
+    def file_problem(self, path: str | Path) -> str:
+        """
+        Return why the file *path* must not be read, or "" if it is allowed.
+
+        Symlinks can change, so call this right before opening the file.
+        """
+        if self.directories is None:
+            return private_problem(path)
+        try:
+            real = Path(os.path.realpath(path))
+            if any(real.is_relative_to(os.path.realpath(directory)) for directory in self.directories):
+                return private_problem(path)
+        except (OSError, ValueError) as error:
+            return f"cannot be checked: {error}"
+        return "may not be read here: readable_directories does not allow it"
+
+    def _unset(self, source: str, name: str) -> str:
+        setting, limit = ("variables", self.variables) if source == "env" else ("directories", self.directories)
+        return f"{{{source}:{name}}} may not be read: readable_{setting} is not set" if limit is None else ""
+
+
+_UNSET = SecretPolicy()
+# For the holds that a test has made without a node.
+_UNLIMITED = SecretPolicy(("",), (Path("/"),))
+
+# A context variable would not reach tasks that the handler didn't start, such as a webhook's test. It would also be
+# inherited by another manager that a callback starts.
+_policies: WeakKeyDictionary[Hold, SecretPolicy] = WeakKeyDictionary()
+
+
+def policy_of(hold: Hold | None) -> SecretPolicy:
+    """Return the policy of the node that runs the handler of *hold*. May be called on any thread."""
+    return _UNSET if hold is None else _policies.get(hold, _UNLIMITED)
+
+
+def apply_policy(hold: Hold, policy: SecretPolicy) -> None:
+    """Make *policy* the result of `policy_of`."""
+    _policies[hold] = policy
+
+
+class Guarded:
+    """
+    Wraps a kind so that it only runs if the policy allows all variables and files that the resource references.
+
+    Args:
+        check_use: Raises Temporary if the resource must not get the credentials that it names.
+    """
+
+    def __init__(self, kind: Kind, readable: SecretPolicy, check_use: Callable[[Hold], None]) -> None:
+        self._check_use = check_use
+        self._kind = kind
+        self._readable = readable
+        self.only_guarded_sockets = is_guarded(kind)
+        self.guard_ports = guarded_ports(kind)
+
+    def validate(self, resource: Resource) -> None:
+        self._kind.validate(resource)
+
+    async def run(self, hold: Hold) -> None:
+        self._check_use(hold)
+        problem = ""
+        if self._readable.is_limited and _refers(hold.resource):
+            # Use a thread, because the directory may be on a network file system.
+            problem = await to_thread(self._readable.problem, hold.resource)
+        if problem:
+            # Temporary, because another node may have other limits.
+            raise Temporary(f"{problem} on node {hold.node!r}")
+        await self._kind.run(hold)
+
+
+def _refers(resource: Resource) -> bool:
+    """Return whether *resource* references any secret. Most don't, which saves a 1 ms hop to a thread."""
+    return any(True for _ in _references(dict(resource.fields)))
+
+
+def _references(value: Json) -> Iterator[tuple[str, str]]:
+    """Yield the source and the name of each reference in *value*, including those in mapping keys."""
+    if isinstance(value, str):
+        yield from REFERENCE.findall(value)
+    elif isinstance(value, Mapping):
+        for name, item in value.items():
+            yield from REFERENCE.findall(name)
+            yield from _references(item)
+    elif isinstance(value, (list, tuple)):
+        for item in value:
+            yield from _references(item)

@@ -1,0 +1,1 @@
+"""Has an attempt failed or worked, and what follows from that? This folder only decides."""

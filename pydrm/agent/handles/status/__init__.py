@@ -1,0 +1,1 @@
+"""What does a handle report, in its row and in the logs?"""
