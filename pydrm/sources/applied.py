@@ -8,7 +8,7 @@ ownership changes when the application adds the same resource.
 import asyncio
 from collections.abc import Mapping
 
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.handlers.fields.reader import FieldReader
 from pydrm.sources.fetching import Api, FetchedList
@@ -19,7 +19,7 @@ class AppliedOrigin:
     def check(self, resource: Resource) -> SourceOptions:
         return SourceOptions.read(FieldReader(resource), poll_s=0)
 
-    def fetcher(self, hold: Hold) -> AppliedOrigin:
+    def fetcher(self, context: HoldContext) -> AppliedOrigin:
         return self
 
     async def open(self, api: Api) -> None:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from pydrm.agent.handles.app_code.run import Call
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.agent.handles.interface.secret_policy import SecretPolicy
 from pydrm.agent.handles.outcomes.failure import Origin
 from pydrm.core.state.records.resource import Json, Resource
@@ -60,15 +60,17 @@ class FileOrigin:
         read.reject_unknown()
         return options
 
-    def fetcher(self, hold: Hold) -> Fetcher:
-        return _FileFetcher(FieldReader(hold.resource), self._clock, self._readable, hold)
+    def fetcher(self, context: HoldContext) -> Fetcher:
+        return _FileFetcher(FieldReader(context.resource), self._clock, self._readable, context)
 
 
 class _FileFetcher:
-    def __init__(self, read: FieldReader, clock: Clock, readable: SecretPolicy, hold: Hold | None = None) -> None:
+    def __init__(
+        self, read: FieldReader, clock: Clock, readable: SecretPolicy, context: HoldContext | None = None
+    ) -> None:
         self._clock = clock
         self._readable = readable
-        self._hold = hold
+        self._context = context
         values = FIELDS.read(read)
         self._path, self._list, self._bytes_max = Path(values["path"]), values["list"], values["max_bytes"]
         self._read: _FileStamp | None = None
@@ -112,8 +114,8 @@ class _FileFetcher:
 
     async def _in_thread[T](self, function: Callable[[], T]) -> T:
         """Call *function*, and show it in the detail if it hangs, as it may on a network file system."""
-        assert self._hold is not None, "this fetcher only validates the fields"
-        call = Call(self._hold, "reading the file", None, False)
+        assert self._context is not None, "this fetcher only validates the fields"
+        call = Call(self._context, "reading the file", None, False)
         call.started()
         try:
             return await to_thread(function)

@@ -15,7 +15,7 @@ from typing import Any
 import attrs
 
 from pydrm.agent.handles.app_code.run import AtRelease, run_app
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.agent.handles.outcomes.failure import Origin
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import ConfigurationError
@@ -54,25 +54,27 @@ class FunctionOrigin:
         read.reject_unknown()
         return attrs.evolve(options.sparing(FEW_REMOVALS, resource), is_function=True)
 
-    def fetcher(self, hold: Hold) -> Fetcher:
-        return _FunctionFetcher(self._function, hold, self._clock)
+    def fetcher(self, context: HoldContext) -> Fetcher:
+        return _FunctionFetcher(self._function, context, self._clock)
 
 
 class _FunctionFetcher:
-    def __init__(self, function: SourceFunction, hold: Hold, clock: Clock) -> None:
+    def __init__(self, function: SourceFunction, context: HoldContext, clock: Clock) -> None:
         self._function = function
         self._label = getattr(function, "__name__", "the function")
-        self._hold = hold
+        self._context = context
         self._clock = clock
         self._thread = Pool(1, "pydrm source", idle_s=threading.TIMEOUT_MAX)
-        self._calls = BlockingCalls(hold, self._thread, waits=False)
+        self._calls = BlockingCalls(context, self._thread, waits=False)
 
     async def open(self, api: Api) -> None:
         pass
 
     async def fetch(self, known: Mapping[str, Json]) -> FetchedList:
         # The function may call the application's database or a third party.
-        entries = await run_app(self._hold, self._label, self._list, at_release=AtRelease.CANCEL, origin=Origin.UNKNOWN)
+        entries = await run_app(
+            self._context, self._label, self._list, at_release=AtRelease.CANCEL, origin=Origin.UNKNOWN
+        )
         # Unlike in a class, None doesn't mean "no change": it is the result of a function that lacks its `return`.
         if not isinstance(entries, list):
             problem = f"{self._label} returned {type(entries).__name__}; it must yield resources, or return a list"
@@ -92,7 +94,7 @@ class _FunctionFetcher:
         elif inspect.isasyncgenfunction(function):
             entries = function()
         else:
-            entries = await self._calls.call(self._hold, lambda: listed(function()))
+            entries = await self._calls.call(self._context, lambda: listed(function()))
         if isinstance(entries, AsyncIterable):
             return [entry async for entry in entries]
         return listed(entries)

@@ -87,7 +87,7 @@ def pydrm_connect(pydrm_hold: "Callable[..., RecordedHold]") -> "Callable[..., R
     """
     from copy import deepcopy
 
-    from pydrm.testing.recorded import RecordedConnect
+    from pydrm.testing.recorded import RecordedConnect, serve
     from pydrm.text.plain_values import plain
 
     def make(
@@ -103,7 +103,7 @@ def pydrm_connect(pydrm_hold: "Callable[..., RecordedHold]") -> "Callable[..., R
         held, headers = pydrm_hold(id, kind=kind, url=url, **hold), dict(hold.get("headers") or {})
         url, headers, subscribe = plain([url, headers, deepcopy(hold.get("subscribe"))])
         connect = RecordedConnect(url, headers, subscribe, held, None, rejected, last_failure)
-        connect._serve(incoming)
+        serve(connect, incoming)
         return connect
 
     return make

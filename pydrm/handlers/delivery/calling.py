@@ -7,7 +7,7 @@
 import asyncio
 from typing import Any, NoReturn
 
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.errors import Fenced
 from pydrm.handlers.delivery.after_failure import Next, belongs_in_buffer, next_step
@@ -55,11 +55,11 @@ class MessageCall(Invocation):
             Buffered: The message, or the whole batch, is in the `RetryBuffer`, and is called later.
             Reconnect: The connection must be replaced.
         """
-        hold = self.message.hold
+        context = self.context
         retries: Retries | None = None
         try:
             while True:
-                buffer = hold._calls.buffer
+                buffer = context.inbox.buffer
                 if type(buffer) is RetryBuffer:
                     failed = await self._follow(buffer, is_retry=retries is not None)
                 else:
@@ -73,7 +73,7 @@ class MessageCall(Invocation):
                     case Next.RETRY:
                         assert isinstance(self.callback, Retried)
                         retries = retries or Retries(
-                            self.callback, hold, failed.subject, self.counts.space, self.logger
+                            self.callback, context, failed.subject, self.counts.space, self.logger
                         )
                         await retries.wait(failed)
                     case Next.BUFFER:
@@ -94,26 +94,26 @@ class MessageCall(Invocation):
 
     async def _follow(self, buffer: RetryBuffer, *, is_retry: bool) -> FailedCall | None:
         """Like `attempt`, while earlier messages are in *buffer*. A live message joins them, which raises Buffered."""
-        hold = self.message.hold
+        context = self.context
         if is_retry or not belongs_in_buffer(self.facts()):
             return await buffer.attempt_outside(self, is_retry)
         await buffer.wait_for_room()
-        if hold._calls.buffer is not buffer:
+        if context.inbox.buffer is not buffer:
             return await self.attempt()
-        if hold._calls.is_closing and not self.starts_during_close(is_retry=False):
+        if context.closing.has_begun and not self.starts_during_close(is_retry=False):
             await until_cancelled()
         if self.batch is None and not self.continues:
-            hold._attempts.received(self.counts.now())
+            context.attempts.received(self.counts.now())
         raise Buffered(buffer.add(self))
 
     def _leave_to_buffer(self, failed: FailedCall) -> NoReturn:
-        buffer = self.message.hold._calls.buffer
+        buffer = self.context.inbox.buffer
         if not isinstance(buffer, RetryBuffer):
             buffer = RetryBuffer(self)
         raise Buffered(buffer.add(self, failed))
 
 
-def drop_if_fenced(hold: Hold, counts: Counts) -> None:
-    """If *hold* has ended, count a dropped message and raise Fenced."""
-    if not hold.valid:
-        raise late(hold, counts)
+def drop_if_fenced(context: HoldContext, counts: Counts) -> None:
+    """If *context* has ended, count a dropped message and raise Fenced."""
+    if not context.lease.valid:
+        raise late(context, counts)

@@ -23,8 +23,9 @@ from functools import partial
 from math import inf
 
 from pydrm.agent.checkpoints.waiters import Waiter
-from pydrm.agent.handles.interface.hold import Hold, log_fields
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.agent.handles.interface.message import Message
+from pydrm.agent.handles.parts.lease import log_fields
 from pydrm.agent.handles.work.feed import Feed
 from pydrm.handlers.delivery.callbacks import Callback
 from pydrm.handlers.delivery.consumer import Consumer
@@ -50,16 +51,18 @@ class ConnectionFeed[T, M: Message](Consumer[T, M], Feed):
         "_last",
         "_limited_message",
         "_overlaps",
-        "_running",
     )
 
     HAS_QUEUE = True
 
     def __init__(
-        self, hold: Hold, callback: Callback | None, counts: Counts, position_path: PositionFinder | None = None
+        self,
+        context: HoldContext,
+        callback: Callback | None,
+        counts: Counts,
+        position_path: PositionFinder | None = None,
     ) -> None:
-        super().__init__(hold, callback, counts, position_path)
-        self._running = hold._calls
+        super().__init__(context, callback, counts, position_path)
         # Messages are identified by the value of `finished` during their delivery. A drain ends before `_last`.
         self._last: float = 0
         self._limited_message: int | None = None
@@ -88,8 +91,8 @@ class ConnectionFeed[T, M: Message](Consumer[T, M], Feed):
 
     def open_queue(self) -> None:
         """Become the feed of the current run."""
-        self._running.feed_opens(self)
-        self._has_resumed = has_saved_position(self._hold)
+        self._context.inbox.feed_opens(self)
+        self._has_resumed = has_saved_position(self._context)
 
     @property
     def unsaved(self) -> range:
@@ -100,7 +103,7 @@ class ConnectionFeed[T, M: Message](Consumer[T, M], Feed):
     def waiting(self) -> int:
         if self.takes_batches:
             return self._size
-        return self.queued + self._running.is_retrying
+        return self.queued + self._context.inbox.is_retrying
 
     def drain(self, deadline: float, *, overlaps: bool) -> None:
         if not self.replay.drains:
@@ -123,7 +126,7 @@ class ConnectionFeed[T, M: Message](Consumer[T, M], Feed):
         else:
             self._behind_check = None
             self._limit_drain()
-            self._running.notify()
+            self._context.calls.notify()
 
     def _limit_drain(self) -> None:
         """End the drain after the messages that have arrived so far."""
@@ -133,18 +136,18 @@ class ConnectionFeed[T, M: Message](Consumer[T, M], Feed):
     @property
     def is_draining(self) -> bool:
         has_more = self._last == inf or self._has_message_before(self._last)
-        return has_more and self._running.clock.now() < self._deadline and self.replay.drains
+        return has_more and self._context.clock.now() < self._deadline and self.replay.drains
 
     async def catch_up(self) -> bool:
-        running = self._running
+        calls = self._context.calls
         last = self.finished + self._size
         while self._has_message_before(last):
             before = self.finished
-            is_done = await running.until(lambda: not self._has_message_before(last), running.patience_s)
+            is_done = await calls.until(lambda: not self._has_message_before(last), calls.patience_s)
             if not is_done and self.finished == before:
                 return False
-        await running.until(lambda: not self._size, CATCH_UP_S)
-        return not running.is_retrying
+        await calls.until(lambda: not self._size, CATCH_UP_S)
+        return not self._context.inbox.is_retrying
 
     def limit_retries(self, is_limited: bool = True) -> None:
         self._limited_message = self.finished if is_limited and self.is_delivering else None
@@ -155,7 +158,7 @@ class ConnectionFeed[T, M: Message](Consumer[T, M], Feed):
 
     def close_queue(self) -> None:
         """Count and log the messages that are lost, because nothing more is delivered."""
-        self._running.feed_closes()
+        self._context.inbox.feed_closes()
         lost = self._size
         if self._overlaps:
             # The next holder has received the later ones.
@@ -165,10 +168,10 @@ class ConnectionFeed[T, M: Message](Consumer[T, M], Feed):
             self._behind_check.cancel()
         if lost <= 0 and not has_unread:
             return
-        report = partial(record_loss, lost, self._hold, self._counts, self.LOGGER, has_unread=has_unread)
+        report = partial(record_loss, lost, self._context, self._counts, self.LOGGER, has_unread=has_unread)
         if self.replay.loses:
             report()
-        elif not (self._has_resumed or has_saved_position(self._hold)):
+        elif not (self._has_resumed or has_saved_position(self._context)):
             self._watch_first_checkpoint(report)
 
     def _watch_first_checkpoint(self, report: Callable[[], None]) -> None:
@@ -176,12 +179,12 @@ class ConnectionFeed[T, M: Message](Consumer[T, M], Feed):
 
         def check(waiter: Waiter) -> None:
             # The waiter also fails if the release has saved the checkpoint.
-            if waiter.exception() is not None and not has_saved_position(self._hold):
+            if waiter.exception() is not None and not has_saved_position(self._context):
                 report()
 
         waiter: Waiter = asyncio.get_running_loop().create_future()
         waiter.add_done_callback(check)
-        self._hold._save(self._hold.last_checkpoint, 0.0, waiter)
+        self._context.position.note(self._context.position.read(), waiter=waiter)
 
     @property
     def _size(self) -> int:
@@ -192,16 +195,18 @@ class ConnectionFeed[T, M: Message](Consumer[T, M], Feed):
         return self.finished < number and self._size > 0
 
 
-def warn_of_overflow(hold: Hold, logger: logging.Logger) -> None:
+def warn_of_overflow(context: HoldContext, logger: logging.Logger) -> None:
     """Log that a full queue drops messages. Call it once per connection."""
-    extra = event("message.overflow", log_fields(hold))
+    extra = event("message.overflow", log_fields(context))
     logger.warning("the callback is too slow; the oldest messages are dropped", extra=extra)
 
 
-def record_loss(lost: int, hold: Hold, counts: Counts, logger: logging.Logger, *, has_unread: bool = False) -> None:
+def record_loss(
+    lost: int, context: HoldContext, counts: Counts, logger: logging.Logger, *, has_unread: bool = False
+) -> None:
     """Count and log the *lost* messages of a closed connection. If it *has_unread* data, more may be lost."""
     counts.dropped_messages += lost
-    hold._calls.messages_lost(lost)
+    context.inbox.messages_lost(lost)
     text = "the connection was closed with undelivered messages, and there is no checkpoint; dropped: "
     text += "at least %d, because reading had not caught up with the server" if has_unread else "%d"
-    logger.warning(text, lost, extra=event("callback.abandoned", log_fields(hold)))
+    logger.warning(text, lost, extra=event("callback.abandoned", log_fields(context)))

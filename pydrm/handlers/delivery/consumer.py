@@ -12,10 +12,11 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, ClassVar
 
-from pydrm.agent.handles.interface.hold import Hold, log_fields
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.agent.handles.interface.message import Message
 from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.agent.handles.outcomes.work_record import CALLBACK_SCOPES
+from pydrm.agent.handles.parts.lease import log_fields
 from pydrm.core.state.records.failures import Scope
 from pydrm.core.state.records.resource import Json
 from pydrm.errors import Reconnect
@@ -47,9 +48,9 @@ class Consumer[T, M: Message](ABC):
     __slots__ = (
         "_batch",
         "_callback",
+        "_context",
         "_counts",
         "_has_checked_path",
-        "_hold",
         "_position_path",
         "_received_position",
         "_skipped_at",
@@ -62,9 +63,13 @@ class Consumer[T, M: Message](ABC):
     PROPAGATED_ERRORS: ClassVar[tuple[type[Exception], ...]] = ()
 
     def __init__(
-        self, hold: Hold, callback: Callback | None, counts: Counts, position_path: PositionFinder | None = None
+        self,
+        context: HoldContext,
+        callback: Callback | None,
+        counts: Counts,
+        position_path: PositionFinder | None = None,
     ) -> None:
-        self._hold = hold
+        self._context = context
         self._callback = callback
         self._counts = counts
         self._position_path = position_path
@@ -93,10 +98,10 @@ class Consumer[T, M: Message](ABC):
             message = None
             self._report_undecodable(error)
         if message is None:
-            self._hold._calls.notify()
+            self._context.calls.notify()
             self.finished += 1
             self.is_delivering = False
-            if not self._hold._calls.buffer.waiting:
+            if not self._context.inbox.buffer.waiting:
                 self._advance(data, None)
             await self._share_loop()
             return
@@ -108,7 +113,9 @@ class Consumer[T, M: Message](ABC):
         # Keywords, or a method that both callers share, would add to the cost of every message.
         logger, errors, decode = self.LOGGER, self.PROPAGATED_ERRORS, self._decode_again
         try:
-            await MessageCall(self._callback, message, self._counts, logger, self._describe, errors, decode, data).run()
+            await MessageCall(
+                self._callback, message, self._context, self._counts, logger, self._describe, errors, decode, data
+            ).run()
         except (CallbackFailed, Buffered) as error:
             self._advance_later(error)
             self.finished += 1
@@ -150,12 +157,12 @@ class Consumer[T, M: Message](ABC):
         """Call the callback until *batch* is empty. If this raises, the unfinished messages remain in *batch*."""
         count = batch.decode(self._message)
         if count:
-            self._hold.note_message(count)
+            self._context.attempts.note_message(count)
         while batch.data:
             first = batch.messages[0]
             if first is None:
                 self._finish(batch.remove(1))
-                self._hold._calls.notify()
+                self._context.calls.notify()
                 await self._share_loop()
                 continue
             if self._position_path is not None:
@@ -164,6 +171,7 @@ class Consumer[T, M: Message](ABC):
             call = MessageCall(
                 self._callback,
                 first,
+                self._context,
                 self._counts,
                 self.LOGGER,
                 describe=self._describe,
@@ -183,7 +191,7 @@ class Consumer[T, M: Message](ABC):
             self.is_delivering = False
             self._finish(batch.remove_called())
             # The last message came after any undecodable one, so the resource is not failing.
-            self._hold._attempts.worked(CALLBACK_SCOPES)
+            self._context.attempts.worked(CALLBACK_SCOPES)
 
     async def _share_loop(self) -> None:
         """
@@ -194,15 +202,14 @@ class Consumer[T, M: Message](ABC):
         turns, now = self._counts.turns, self._counts.now()
         if now >= turns.ends_at:
             # A quiet resource must still go first, although its keepalives are skipped too.
-            running = self._hold._calls
-            idle_since = max(running.callback_ended_at, self._skipped_at)
-            now = await turns.wait(running, self._hold.resource.id, now, idle_since)
+            idle_since = max(self._context.calls.callback_ended_at, self._skipped_at)
+            now = await turns.wait(self._context, self._context.resource.id, now, idle_since)
         self._skipped_at = now
 
     def _finish(self, done: list[tuple[T, M | None]]) -> None:
         """Account for the part of a batch that is *done*, and note the checkpoint after it."""
         self._count_finished(done)
-        if not self._hold._calls.buffer.waiting:
+        if not self._context.inbox.buffer.waiting:
             self._advance_batch(done)
 
     def _count_finished(self, done: list[tuple[T, M | None]]) -> None:
@@ -233,7 +240,7 @@ class Consumer[T, M: Message](ABC):
         if isinstance(error, EmptyMessage):
             return  # a keepalive
         self._counts.undecodable_messages += 1
-        self._hold._attempts.record_failure(_UNDECODABLE)
+        self._context.attempts.record_failure(_UNDECODABLE)
         self._warn("a message that cannot be decoded is dropped: %s", error)
 
     def _advance(self, data: T, position: Json) -> bool:
@@ -270,10 +277,10 @@ class Consumer[T, M: Message](ABC):
         if self._has_checked_path or self.finished < _HEARTBEATS_MAX:
             return
         self._has_checked_path = True
-        if self._hold._saved_checkpoint() is None:
-            field = self._hold.resource.get("checkpoint_field")
+        if self._context.position.saved() is None:
+            field = self._context.resource.get("checkpoint_field")
             warn_once(
-                self._hold,
+                self._context,
                 f"none of the first {_HEARTBEATS_MAX} messages had the checkpoint_field {field!r}; unless they were "
                 "all heartbeats, it is mistyped, and the feed cannot resume",
             )
@@ -289,8 +296,8 @@ class Consumer[T, M: Message](ABC):
     def _warn(self, text: str, error: object) -> None:
         """Warn at most once per connection, then log at DEBUG level: the problem often affects every message."""
         level = logging.DEBUG
-        if not self._warned and self._counts.failure_log.take_warning(self._hold):
+        if not self._warned and self._counts.failure_log.take_warning(self._context):
             level = logging.WARNING
             self._warned = True
         if self.LOGGER.isEnabledFor(level):
-            self.LOGGER.log(level, text, error, extra=event("message.unusable", log_fields(self._hold)))
+            self.LOGGER.log(level, text, error, extra=event("message.unusable", log_fields(self._context)))

@@ -7,7 +7,7 @@ import attrs
 
 from pydrm.agent.handles.app_code.exceptions import described, leaves, raised_by_app
 from pydrm.agent.handles.app_code.redaction import without_secrets
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.agent.handles.outcomes.failure import RETRIED_CALLBACK, FailedAttempt, Origin, Step, decide
 from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
 from pydrm.core.state.records.failures import Scope
@@ -35,7 +35,7 @@ class FailedCall:
 
     def __init__(
         self,
-        hold: Hold,
+        context: HoldContext,
         name: str,
         subject: str,
         error: BaseException,
@@ -56,7 +56,7 @@ class FailedCall:
         raised = raised_by_app(error)
         self.attempt = FailedAttempt.in_callback(raised if isinstance(raised, Temporary) else error)
         self.decision = decide(self.attempt, RETRIED_CALLBACK)
-        self._hold = hold
+        self._context = context
         self._counts = counts
         self._logger = logger
 
@@ -102,14 +102,14 @@ class FailedCall:
 
     def show_stall(self, remedy: str) -> None:
         """Show the resource as retrying, until `Hold._stalled` ends that."""
-        hold, delay_s = self._hold, self.decision.min_s
-        subject = without_secrets(hold, self._retried)
-        detail = f"callback {self.name!r} is stuck on {subject}: {described(hold, self.error)}"
+        context, delay_s = self._context, self.decision.min_s
+        subject = without_secrets(context, self._retried)
+        detail = f"callback {self.name!r} is stuck on {subject}: {described(context, self.error)}"
         room = REASON_CHARACTERS_MAX - len(remedy)
         if len(detail) > room:
             detail = f"{detail[: room - 1]}…"
         attempt = attrs.evolve(self.attempt, scope=Scope.CALLBACK)
-        hold._stalled(detail + remedy, delay_s if delay_s > _SHOWN_DELAY_S else 0.0, attempt)
+        context.status.stalled(detail + remedy, delay_s if delay_s > _SHOWN_DELAY_S else 0.0, attempt)
 
     @property
     def _retried(self) -> str:
@@ -117,12 +117,12 @@ class FailedCall:
 
     def log(self, consequence: str) -> None:
         """Log the error, and its *consequence* for the message."""
-        self._counts.failure_log.failed(self._hold, self.name, self.error, self._logger, consequence)
+        self._counts.failure_log.failed(self._context, self.name, self.error, self._logger, consequence)
 
     def record(self) -> None:
         """Record that the message was not handled. A few in a row show the resource as failing."""
-        detail = f"a callback raised {described(self._hold, self.error)}"
-        self._hold._attempts.record_failure(attrs.evolve(self.attempt, detail=detail, scope=Scope.MESSAGE))
+        detail = f"a callback raised {described(self._context, self.error)}"
+        self._context.attempts.record_failure(attrs.evolve(self.attempt, detail=detail, scope=Scope.MESSAGE))
 
     def drop(self, why: str) -> None:
         """Count and log that the message is lost."""

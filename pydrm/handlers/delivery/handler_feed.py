@@ -38,12 +38,12 @@ import attrs
 from pydrm.agent.handles.app_code.exceptions import is_from_pydrm
 from pydrm.agent.handles.app_code.run import CURRENT_CALL, CURRENT_HOLD, CURRENT_RUN
 from pydrm.agent.handles.handle import Handle
-from pydrm.agent.handles.interface.hold import Hold, log_fields
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.agent.handles.interface.message import Message
 from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.agent.handles.outcomes.work_record import CALLBACK_SCOPES
-from pydrm.agent.handles.parts.services import Deliver
-from pydrm.agent.handles.work.feed import Feed
+from pydrm.agent.handles.parts.lease import log_fields
+from pydrm.agent.handles.work.feed import Deliver, Feed
 from pydrm.agent.handles.work.replay import Replay, replay_of_handler
 from pydrm.errors import Fenced, HandlerError, Permanent, Reconnect
 from pydrm.handlers.delivery.app_errors import for_handle
@@ -83,17 +83,16 @@ class HandlerFeed(Feed):
 
     HAS_HANDLER = True
 
-    def __init__(self, callbacks: Callbacks, counts: Counts, hold: Hold, handle: Handle) -> None:
+    def __init__(self, callbacks: Callbacks, counts: Counts, context: HoldContext, handle: Handle) -> None:
         self._error: Exception | None = None
         self.state: dict[str, Any] | None = None
         self._worker: asyncio.Task[None] | None = None
         self._callbacks = callbacks
         self._counts = counts
-        self._hold = hold
+        self._context = context
         self._handle = handle
-        self._running = hold._calls
         self._loop = asyncio.get_running_loop()
-        self._waiting = CallQueue(hold._calls)
+        self._waiting = CallQueue(context.calls)
         # The call that is being delivered, and the task in which its callback runs.
         self._current: HandlerMessage | None = None
         self._task: asyncio.Task[Any] | None = None
@@ -142,18 +141,18 @@ class HandlerFeed(Feed):
         self._lost = 0
         self._logged_at = -inf
 
-        if self._running.stops_messages:
+        if self._context.closing.stops_messages:
             self.stop()
 
     # --- `Feed` ------------------------------------------------------------------------------------------------------
 
     @property
     def replay(self) -> Replay:
-        hold = self._hold
+        context = self._context
         return replay_of_handler(
             is_redelivered=not self._can_lose,
-            has_position=is_position(hold._current_checkpoint()),
-            expects_position=hold._is_checkpoint_read or hold._has_own_position,
+            has_position=is_position(context.position.peek()),
+            expects_position=context.position.was_read or context.position.is_from_app,
         )
 
     def keeps(self, message: Message) -> bool:
@@ -184,14 +183,14 @@ class HandlerFeed(Feed):
 
     def deliverer(self, name: str | Callable[..., object], redelivered: bool) -> Deliver:
         name = self._callbacks.name_for(name)
-        callback = callback_for(self._callbacks, self._hold, name, redelivered)
+        callback = callback_for(self._callbacks, self._context, name, redelivered)
         takes_lists = isinstance(callback, Retried) and callback.batch is not None and callback.batch.size_max > 1
         if takes_lists and self._callbacks.note_deliverer(name):
             logger.warning(
                 "callback %r has batch=, but hold.deliverer passes it lists of one message; to store many rows at "
                 "once, call deliver(rows) with a list, and use a callback without batch=",
                 name,
-                extra=event("resource.remark", log_fields(self._hold)),
+                extra=event("resource.remark", log_fields(self._context)),
             )
         if not redelivered:
             self._can_lose = True
@@ -226,15 +225,15 @@ class HandlerFeed(Feed):
 
     async def wait_for_pause(self, deadline: float) -> None:
         now = self._counts.now
-        is_quiet = self._is_idle and now() - self._running.callback_ended_at >= _SAMPLE_S
+        is_quiet = self._is_idle and now() - self._context.calls.callback_ended_at >= _SAMPLE_S
         if is_quiet or not self._can_lose:
             return
         self._behind_since = self._begun
-        while now() < deadline and not (self.is_stopping or self._running.is_retrying):
+        while now() < deadline and not (self.is_stopping or self._context.inbox.is_retrying):
             began_at = now()
             busy_before_s = self._busy_s
-            await self._running.clock.sleep(_SAMPLE_S)
-            if not await self._running.until(lambda: self._is_idle, deadline - now()):
+            await self._context.clock.sleep(_SAMPLE_S)
+            if not await self._context.calls.until(lambda: self._is_idle, deadline - now()):
                 return
             if self._busy_s - busy_before_s < _BUSY_PART_MAX * (now() - began_at):
                 self._behind_since = None
@@ -244,22 +243,22 @@ class HandlerFeed(Feed):
         if self.is_stopping:
             return
         self._stopping.set()
-        self._running.cleans_up()
+        self._context.inbox.cleans_up()
         if self._closes_first:
             self._loop.call_later(CLOSE_FIRST_PART * self._handle.close_timeout_s, self._close_if_overdue)
         else:
             self._let_calls_raise()
         if not self._is_closed:
-            running_call = self._current if self._running.is_running else None
+            running_call = self._current if self._context.calls.is_running else None
             self._handle.spawn(self._drop_all_if_stuck(running_call, callback_s))
 
     async def finish_calls(self, timeout_s: float) -> None:
         self._stopping.set()
-        self._running.cleans_up()
+        self._context.inbox.cleans_up()
         self._let_calls_raise()
         try:
             await asyncio.sleep(0)  # the SDK may have just created a task for a message
-            await self._running.until(lambda: self._is_closed or self._is_idle, timeout_s)
+            await self._context.calls.until(lambda: self._is_closed or self._is_idle, timeout_s)
         finally:
             self.close()
 
@@ -274,18 +273,18 @@ class HandlerFeed(Feed):
         cancelled: asyncio.CancelledError | None = None
         while self._current is not None:
             try:
-                await self._running.until(lambda: self._current is None, self._running.patience_s)
+                await self._context.calls.until(lambda: self._current is None, self._context.calls.patience_s)
             except asyncio.CancelledError as error:
                 cancelled = error
         try:
-            await self._hold._wait_for_threads(self._threads)
+            await self._context.wait_for_threads(self._threads)
         finally:
             # The next run has the same fencing token, and a sender that ends late must not exempt it.
             self._is_joining = False
             if not all(job.done() for job in self._threads):
                 logger.error(
                     "a thread of on_message is still running after the lease has ended, and is no longer waited for",
-                    extra=event("resource.left_running", log_fields(self._hold)),
+                    extra=event("resource.left_running", log_fields(self._context)),
                 )
         if cancelled is not None:
             raise cancelled
@@ -293,10 +292,10 @@ class HandlerFeed(Feed):
     # --- `MessageConnection` -----------------------------------------------------------------------------------------
 
     def reconnect(self, why: str) -> None:
-        self._end_run(FailedAttempt("", scope=None).attach(Reconnect(self._hold._redact(why))))
+        self._end_run(FailedAttempt("", scope=None).attach(Reconnect(self._context.redactor.redact(why))))
 
     def fail(self, error: HandlerError) -> None:
-        self._end_run(for_handle(self._hold, error))
+        self._end_run(for_handle(self._context, error))
 
     # --- one message -------------------------------------------------------------------------------------------------
 
@@ -307,7 +306,7 @@ class HandlerFeed(Feed):
     @property
     def _is_paused(self) -> bool:
         """Whether a release or a restart is about to cancel the handler. No callback begins until then (rule 3)."""
-        return self._running.stops_messages and not self.is_stopping
+        return self._context.closing.stops_messages and not self.is_stopping
 
     @property
     def _is_inside_callback(self) -> bool:
@@ -325,7 +324,7 @@ class HandlerFeed(Feed):
                 self._count_lost(1, overflows=False)
             raise Permanent("a callback cannot deliver a message, because that would wait for the callback itself")
 
-        message = Message(data, self._hold, connection=self)
+        message = Message(data, self._context.hold, connection=self)
         one = HandlerMessage(callback, message, redelivered, caller, self._loop.create_future())
         if self._awaited or self._current is not None:
             self._has_overlapped = True
@@ -388,7 +387,7 @@ class HandlerFeed(Feed):
                 "%s; restarting the handler, so that the server repeats them. Set the client's prefetch, or another "
                 "limit on unacknowledged messages",
                 why,
-                extra=event("message.overflow", log_fields(self._hold)),
+                extra=event("message.overflow", log_fields(self._context)),
             )
             self._restart_for_redelivery(why)
         self._start_worker()
@@ -410,7 +409,7 @@ class HandlerFeed(Feed):
                 self._cancelled_callers.add(one.caller)
             else:
                 await self._call(one)
-        self._running.notify()
+        self._context.calls.notify()
 
     async def _call(self, one: HandlerMessage) -> None:
         """Deliver *one* in the current task, and settle it."""
@@ -425,8 +424,8 @@ class HandlerFeed(Feed):
         self._waiting.call_begins()
         self._begun += 1
         began_at = self._counts.now()
-        self._hold._attempts.received(began_at)
-        outer_context = _enter_callback(self._hold, one)
+        self._context.attempts.received(began_at)
+        outer_context = _enter_callback(self._context, one)
         try:
             await self._run_callback(one)
         except asyncio.CancelledError:
@@ -445,7 +444,7 @@ class HandlerFeed(Feed):
                 if one.redelivered:
                     self._cancelled_callers.add(one.caller)
             self._start_worker()
-            self._running.notify()
+            self._context.calls.notify()
 
     def _check_order(self, one: HandlerMessage) -> bool:
         """Return whether *one* may begin. Restart the handler if it would overtake a cancelled call (rule 5)."""
@@ -456,10 +455,10 @@ class HandlerFeed(Feed):
         return not self._has_gap
 
     async def _run_callback(self, one: HandlerMessage) -> None:
-        attempts = self._hold._attempts
+        attempts = self._context.attempts
         try:
             await MessageCall(
-                one.callback, one.message, self._counts, logger, let_through=(Reconnect,), continues=True
+                one.callback, one.message, self._context, self._counts, logger, let_through=(Reconnect,), continues=True
             ).run()
             attempts.worked(CALLBACK_SCOPES)
         except Buffered as buffered:
@@ -472,7 +471,7 @@ class HandlerFeed(Feed):
         except Reconnect as error:
             if is_from_pydrm(error):
                 one.settle(is_handled=False)  # its reply has failed, and that is counted
-            self._abort(for_handle(self._hold, error))
+            self._abort(for_handle(self._context, error))
         one.settle(is_handled=True)
 
     # --- ending the run ----------------------------------------------------------------------------------------------
@@ -491,7 +490,7 @@ class HandlerFeed(Feed):
 
     def _end_run(self, error: Exception) -> None:
         """Stop the handler with *error*."""
-        if self._running.feed is not self:
+        if self._context.inbox.feed is not self:
             return  # this run has ended
         if self._error is None:
             self._error = error
@@ -507,18 +506,18 @@ class HandlerFeed(Feed):
 
     async def _drop_all_if_stuck(self, running_call: HandlerMessage | None, callback_s: float) -> None:
         """End the delivery once a callback would be retried, or if *running_call* outlasts *callback_s* (rule 4)."""
-        running = self._running
+        calls, inbox = self._context.calls, self._context.inbox
         is_in_time = True
         if running_call is not None:
-            is_in_time = await running.until(lambda: running_call.is_settled or running.is_retrying, callback_s)
+            is_in_time = await calls.until(lambda: running_call.is_settled or inbox.is_retrying, callback_s)
         if is_in_time:
-            await running.until(lambda: running.is_retrying, running.patience_s)
+            await calls.until(lambda: inbox.is_retrying, calls.patience_s)
         self._drop_all()
 
     def _exempt_if_only_callback_remains(self) -> None:
         """Keep a lost lease from ending the process, once none of the handler's code is running (rule 7)."""
         if self._is_joining and not self._in_handler_code:
-            self._hold._fence.exempt(self._hold.token)
+            self._context.lease.exempt()
 
     # --- unhandled messages ------------------------------------------------------------------------------------------
 
@@ -560,14 +559,14 @@ class HandlerFeed(Feed):
                 "the handler had not caught up when the resource moved, so messages that it had not read may be "
                 "lost; dropped in this run: at least %d",
                 self._lost,
-                extra=event("callback.abandoned", log_fields(self._hold)),
+                extra=event("callback.abandoned", log_fields(self._context)),
             )
 
     def _drop(self, calls: list[HandlerMessage], *, overflows: bool = False) -> None:
         """Settle *calls* as unhandled, and count those that are lost."""
         for one in calls:
             one.settle(is_handled=False)
-        self._running.notify()
+        self._context.calls.notify()
         lost = sum(not one.redelivered for one in calls)
         if lost:
             self._count_lost(lost, overflows=overflows)
@@ -581,19 +580,19 @@ class HandlerFeed(Feed):
             why = f"at least {WAITING_MAX} are waiting for the callback"
         else:
             self._counts.dropped_messages += lost
-            self._running.messages_lost(lost)
+            self._context.inbox.messages_lost(lost)
             name = "callback.abandoned"
             why = "the handler has stopped, or its call was cancelled or rejected"
         now = self._counts.now()
         if now - self._logged_at >= LOG_INTERVAL_S:
             self._logged_at = now
-            extra = event(name, log_fields(self._hold))
+            extra = event(name, log_fields(self._context))
             logger.warning("messages are lost, because %s; dropped in this run: %d", why, self._lost, extra=extra)
 
 
-def callback_for(callbacks: Callbacks, hold: Hold, name: str, redelivered: bool) -> Callback:
+def callback_for(callbacks: Callbacks, context: HoldContext, name: str, redelivered: bool) -> Callback:
     """Return the callback *name*. Raises as `Hold.deliverer` does."""
-    callback = callbacks.named_by(hold, name) if isinstance(name, str) else None
+    callback = callbacks.named_by(context, name) if isinstance(name, str) else None
     if callback is None:
         raise Permanent(f"deliverer needs the name of an on_message callback, not {name!r}")
     if redelivered and not isinstance(callback, Retried):
@@ -606,15 +605,15 @@ def callback_for(callbacks: Callbacks, hold: Hold, name: str, redelivered: bool)
     return callback
 
 
-def _enter_callback(hold: Hold, one: HandlerMessage) -> tuple[Any, ...]:
+def _enter_callback(context: HoldContext, one: HandlerMessage) -> tuple[Any, ...]:
     """Set the context variables for the callback of *one*, and return their previous values."""
     run = CURRENT_RUN.get()
     previous = (CURRENT_HOLD.get(), CURRENT_CALL.get(), run, _INSIDE.get())
-    CURRENT_HOLD.set(hold)
+    CURRENT_HOLD.set(context)
     # The caller may be a `close` hook, whose threads are exempt from the lease check.
     CURRENT_CALL.set(None)
     # The callback's tasks belong to the app. But it may call the SDK, whose connections must remain guarded.
-    guards_ports = run is not None and run.ports and run.hold is not None
+    guards_ports = run is not None and run.ports and run.context is not None
     if not guards_ports:
         CURRENT_RUN.set(None)
     _INSIDE.set(one.is_handled)
@@ -624,8 +623,8 @@ def _enter_callback(hold: Hold, one: HandlerMessage) -> tuple[Any, ...]:
 def _leave_callback(one: HandlerMessage, previous: tuple[Any, ...]) -> None:
     """Restore the context variables, unless the garbage collector is closing the call from another context."""
     if _INSIDE.get() is one.is_handled:
-        hold, hook, run, outer_call = previous
-        CURRENT_HOLD.set(hold)
+        context, hook, run, outer_call = previous
+        CURRENT_HOLD.set(context)
         CURRENT_CALL.set(hook)
         CURRENT_RUN.set(run)
         _INSIDE.set(outer_call)

@@ -18,13 +18,14 @@ from msgspec.structs import replace
 from pydrm.agent.handles.app_code.bugs import log_bug
 from pydrm.agent.handles.app_code.exceptions import leaves, raised_by_app
 from pydrm.agent.handles.app_code.run import is_failure, restore_cancellations
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.agent.handles.interface.message import Message
 from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.agent.handles.outcomes.work_record import CALLBACK_SCOPES
+from pydrm.agent.handles.parts.connection import lost_sends
 from pydrm.agent.handles.work.buffered import NO_BUFFER, Repeat, current_repeat
+from pydrm.agent.handles.work.calls import NotCalled
 from pydrm.agent.handles.work.feed import NO_FEED
-from pydrm.agent.handles.work.running_work import NotCalled, lost_sends
 from pydrm.core.state.records.failures import Scope
 from pydrm.errors import ClusterRefused, Fenced, Reconnect, Temporary, Unavailable
 from pydrm.handlers.delivery.after_failure import Facts, Next
@@ -57,6 +58,7 @@ class Invocation(msgspec.Struct):
         callback: If None, only the hold is checked.
         message: It must already be decoded, because the hold is checked right before the call. Decoding a large message
             takes milliseconds, and if the process is frozen meanwhile, another node may take over the resource.
+        context: That of the message's hold.
         describe: Names a message in the logs and the status, without its content. Only called after a failure.
         let_through: Exception types that propagate unchanged, without being counted or logged. For a callback that is
             retried, this only applies to Reconnect, and with `on_error="retry"` not if that is in a group.
@@ -79,6 +81,7 @@ class Invocation(msgspec.Struct):
 
     callback: Callback | None
     message: Message
+    context: HoldContext
     counts: Counts
     logger: logging.Logger
     describe: Callable[[Any], str] = _any_message
@@ -99,21 +102,21 @@ class Invocation(msgspec.Struct):
 
     async def attempt(self, is_retry: bool = False) -> FailedCall | None:
         """Call the callback once, and return its failure, if any. Raises Fenced, or an error of `let_through`."""
-        callback, counts, hold = self.callback, self.counts, self.message.hold
-        running = hold._calls
+        callback, counts, context = self.callback, self.counts, self.context
+        calls = context.calls
         if callback is None:
-            if not hold.valid:
-                raise late(hold, counts)
-            hold._attempts.received(counts.now())
-            hold._attempts.worked(CALLBACK_SCOPES)
+            if not context.lease.valid:
+                raise late(context, counts)
+            context.attempts.received(counts.now())
+            context.attempts.worked(CALLBACK_SCOPES)
             return None
 
         # When callbacks have kept the event loop busy, this one waits for a turn. That must precede the checks of the
         # release and the lease, and must never come between a callback and its checkpoint.
         now = counts.now()
         if now >= counts.turns.ends_at:
-            now = await counts.turns.wait(running, hold.resource.id, now, running.callback_ended_at)
-        if running.is_closing and not self.starts_during_close(is_retry):
+            now = await counts.turns.wait(context, context.resource.id, now, calls.callback_ended_at)
+        if context.closing.has_begun and not self.starts_during_close(is_retry):
             await until_cancelled()
 
         # Decoding takes time, so it belongs in the turn, and before the check of the lease.
@@ -124,48 +127,48 @@ class Invocation(msgspec.Struct):
             current_repeat.set(repeat)
             asyncio.get_running_loop().call_soon(repeat.note_wait)
         elif self.batch is None and not self.continues:
-            hold._attempts.received(now)
+            context.attempts.received(now)
         # When the connection is lost and `reconnect` was called, a retry gets this one more chance.
-        is_last = is_retry and running.feed.ends_retries
+        is_last = is_retry and context.inbox.feed.ends_retries
         # Setting the variable is a large part of a message's cost, so a list that is still empty is used again.
         lost = lost_sends.get()
         if lost is None or lost:
             lost_sends.set(lost := [])
 
         # Check as late as possible: a process frozen after this check resumes with a stale fencing token.
-        hold._call_begins()
-        if not hold.valid:
-            hold._call_ends()
-            raise late(hold, counts)
-        cancellations = running.begin(now, repeat)
+        context.lease.call_begins()
+        if not context.lease.valid:
+            context.lease.call_ends()
+            raise late(context, counts)
+        cancellations = calls.begin(now, repeat)
         try:
             if self.batch is not None:
                 await self.batch.call()
             else:
                 self.result = await (callback.function if type(callback) is Retried else callback)(self.message)
             if counts.failure_log.failing:
-                counts.failure_log.succeeded(hold, name_of(callback))
+                counts.failure_log.succeeded(context, name_of(callback))
             if not self.continues:
-                hold._attempts.worked(CALLBACK_SCOPES)
+                context.attempts.worked(CALLBACK_SCOPES)
             return None
         except NotCalled:
-            raise late(hold, counts) from None
+            raise late(context, counts) from None
         except BaseException as error:
-            if not is_failure(hold, "a callback", error, cancellations):
+            if not is_failure(context, "a callback", error, cancellations):
                 cancellations = _CANCELLED
                 raise
             if isinstance(error, self._propagated_types):
                 _describe_propagated(error)
                 raise
             self._raise_from_group(error)
-            return self._failure(error, has_lost_send=_is_from_lost_send(error, hold, lost), is_last=is_last)
+            return self._failure(error, has_lost_send=_is_from_lost_send(error, context, lost), is_last=is_last)
         finally:
-            if running.callback_task is not None and running.callback_task.cancelling() > cancellations:
-                restore_cancellations(hold, cancellations)
+            if calls.callback_task is not None and calls.callback_task.cancelling() > cancellations:
+                restore_cancellations(context, cancellations)
             now = counts.now()
-            counts.callback_seconds.record(now - running.callback_began_at)
-            running.end(now)
-            hold._call_ends()
+            counts.callback_seconds.record(now - calls.callback_began_at)
+            calls.end(now)
+            context.lease.call_ends()
             if repeat is not None:
                 self.did_work = repeat.did_work
 
@@ -179,7 +182,7 @@ class Invocation(msgspec.Struct):
         )
         # A buffered message stays live, whatever has become of its feed.
         if not self.is_buffered:
-            feed = self.message.hold._calls.feed
+            feed = self.context.inbox.feed
             is_kept = feed.keeps(self.message)
             facts = attrs.evolve(facts, replay=feed.replay, is_kept=is_kept, is_custom_kind=feed.HAS_HANDLER)
         if failed is None:
@@ -276,8 +279,7 @@ class Invocation(msgspec.Struct):
         if is_retry:
             return False
         # A message is still owed as part of a drain, or if another callback has already received it.
-        running = self.message.hold._calls
-        return not running.stops_messages or self.continues or running.is_draining
+        return not self.context.closing.stops_messages or self.continues or self.context.inbox.is_draining
 
     def _restore_data(self) -> None:
         """Undo a failed call's changes. Each message stays the same object, by which an app may know it."""
@@ -300,20 +302,20 @@ class Invocation(msgspec.Struct):
         if self._on_error == "retry" or (member := _in_group(error, self._propagated_types)) is None:
             return
         if self._on_error == "skip":
-            log_bug(self.message.hold, "a callback", error)
+            log_bug(self.context, "a callback", error)
         _describe_propagated(member)
         raise member from None
 
     def _failure(self, error: BaseException, *, has_lost_send: bool, is_last: bool) -> FailedCall:
         """Count the *error* of the latest attempt, and describe it."""
         assert self.callback is not None
-        hold = self.message.hold
+        context = self.context
         if self.repeat_key is None and isinstance(self.callback, Retried):
             self.repeat_key = self.callback.random.random()
-        hold._attempts.callback_failed()
+        context.attempts.callback_failed()
         is_halved = self.batch is not None and self.batch.halve()
         return FailedCall(
-            hold,
+            context,
             name_of(self.callback),
             self.describe(self.message),
             error,
@@ -326,7 +328,7 @@ class Invocation(msgspec.Struct):
 
     def _record_skip(self) -> None:
         if not self.continues:
-            self.message.hold._attempts.worked(CALLBACK_SCOPES)
+            self.context.attempts.worked(CALLBACK_SCOPES)
 
 
 async def until_cancelled() -> NoReturn:
@@ -334,11 +336,11 @@ async def until_cancelled() -> NoReturn:
         await asyncio.Event().wait()
 
 
-def late(hold: Hold, counts: Counts) -> Fenced:
+def late(context: HoldContext, counts: Counts) -> Fenced:
     """Count a message as dropped, unless its feed or buffer accounts for it. Return the error."""
-    if hold._calls.feed is NO_FEED and hold._calls.buffer is NO_BUFFER:
+    if context.inbox.feed is NO_FEED and context.inbox.buffer is NO_BUFFER:
         counts.dropped_messages += 1
-    return Fenced(f"a message for resource {hold.resource.id!r} arrived after token {hold.token} expired")
+    return Fenced(f"a message for resource {context.resource.id!r} arrived after token {context.token} expired")
 
 
 def _in_group(error: BaseException, types: tuple[type[Exception], ...]) -> BaseException | None:
@@ -356,9 +358,9 @@ def _describe_propagated(error: BaseException) -> None:
         attrs.evolve(FailedAttempt.in_callback(error), scope=Scope.CALLBACK).attach(error)
 
 
-def _is_from_lost_send(error: BaseException, hold: Hold, lost: list[tuple[int, Exception]]) -> bool:
-    """Return whether *error* results from one of the *lost* sends, on a connection of *hold*."""
-    return any(token == hold.token and _is_caused(error, by) for token, by in lost)
+def _is_from_lost_send(error: BaseException, context: HoldContext, lost: list[tuple[int, Exception]]) -> bool:
+    """Return whether *error* results from one of the *lost* sends, on a connection of *context*."""
+    return any(token == context.token and _is_caused(error, by) for token, by in lost)
 
 
 def _is_caused(error: BaseException, by: Exception) -> bool:

@@ -1,6 +1,6 @@
 """What the checkpoint of a hold says about its next connection. `Replay` has what follows from that."""
 
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.context import HoldContext
 
 
 def is_position(checkpoint: object) -> bool:
@@ -8,15 +8,15 @@ def is_position(checkpoint: object) -> bool:
     return checkpoint not in (None, "", b"", [], {})
 
 
-def has_position(hold: Hold) -> bool:
-    return is_position(hold.last_checkpoint)
+def has_position(context: HoldContext) -> bool:
+    return is_position(context.position.read())
 
 
-def can_resume(hold: Hold) -> bool:
+def can_resume(context: HoldContext) -> bool:
     """Return whether there is a position, and the feed isn't known to keep it from the server."""
-    return has_position(hold) and hold._sends_position is not False
+    return has_position(context) and context.position.is_sent is not False
 
 
-def has_saved_position(hold: Hold) -> bool:
+def has_saved_position(context: HoldContext) -> bool:
     """Return whether another holder could resume too: the position is committed, or comes from the application."""
-    return has_position(hold) and (bool(hold._position) or hold._owner.checkpoints.has_saved(hold._key, hold.token))
+    return has_position(context) and (bool(context.position.given) or context.position.is_committed)

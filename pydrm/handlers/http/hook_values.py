@@ -14,13 +14,14 @@ from urllib.parse import unquote, urlsplit
 
 import attrs
 
-from pydrm.agent.handles.work.running_work import Releasing
+from pydrm.agent.handles.interface.context import HoldContext
+from pydrm.agent.handles.work.closing import Releasing
 from pydrm.errors import Temporary
 from pydrm.handlers.fields.checkpoint import checkpoint_text
 from pydrm.handlers.fields.reader import InvalidField, plain_headers
 from pydrm.handlers.fields.secrets import Secrets
 from pydrm.handlers.fields.unused_position import check_position_is_used
-from pydrm.handlers.http.connect_hook import Connect, Repositioned, last_failure_of
+from pydrm.handlers.http.connect_hook import Connect, Repositioned, last_failure_of, socket_of
 from pydrm.handlers.http.hook_run import HookRun
 from pydrm.text.credentials import SECRET_CHARACTERS_MIN, has_public_parts, possible_secrets
 from pydrm.text.plain_values import text_of
@@ -62,25 +63,31 @@ class ConnectValues[T]:
     """
 
     def __init__(
-        self, hook: HookRun, connect: Connect, secrets: Secrets, apply: Callable[[Connect], T], is_repeat: bool
+        self,
+        context: HoldContext,
+        hook: HookRun,
+        connect: Connect,
+        secrets: Secrets,
+        apply: Callable[[Connect], T],
+        is_repeat: bool,
     ) -> None:
-        hold = self._hold = connect.hold
+        self._context = context
         self._hook = hook
         self._connect = connect
         self._apply = apply
         self._is_repeat = is_repeat
-        self._position = hold.last_checkpoint
-        hold._is_checkpoint_read, hold._sends_position = False, True
-        connect.last_failure = last_failure_of(hold)
+        self._position = context.position.read()
+        context.position.hook_begins()
+        connect.last_failure = last_failure_of(context)
         known = (*connect.headers.values(), *connect.subscribe)
         self._secrets = HookSecrets.of(
             secrets,
             "on_connect",
             lambda: (connect.url, [connect.headers, connect.subscribe]),
             known,
-            lambda: connect._sent,
+            lambda: socket_of(connect).sent,
         )
-        hold._redact_with("on_connect", self._secrets.redact)
+        context.redactor.use("on_connect", self._secrets.redact)
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
@@ -99,9 +106,11 @@ class ConnectValues[T]:
             Temporary: A value is invalid, or a cooldown began while the hook ran.
             Repositioned: The hook has changed the position, unless this call of it is a repeat.
         """
-        hold = self._hold
-        if hold._position is not None and not self._is_repeat:
-            before, after = (checkpoint_text(hold.resource, one) for one in (self._position, hold.last_checkpoint))
+        context = self._context
+        if context.position.given is not None and not self._is_repeat:
+            before, after = (
+                checkpoint_text(context.resource, one) for one in (self._position, context.position.read())
+            )
             if before != after:
                 raise Repositioned
         applied = self._apply(self._connect)
@@ -112,8 +121,8 @@ class ConnectValues[T]:
         """Warn if the hook has removed the checkpoint from the *request*. Not for a hook that has logged in."""
         connect = self._connect
         # Otherwise the app may send the position later.
-        if not (self._hook.is_generator or connect.state or connect._interceptor):
-            check_position_is_used(self._hold, self._hook.label, self._position, request)
+        if not (self._hook.is_generator or connect.state or socket_of(connect).interceptor):
+            check_position_is_used(self._context, self._hook.label, self._position, request)
 
 
 @attrs.frozen(repr=False, kw_only=True)

@@ -14,7 +14,7 @@ start of a request is counted, so one that hangs delays no other.
 import asyncio
 from collections import deque
 
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.context import HoldContext
 
 STARTS_MAX = 8
 REUSE_COST = 1 / 8
@@ -30,19 +30,19 @@ class Starts:
         self._paced: _Queue = deque()
         self._others: _Queue = deque()
 
-    async def may_request(self, hold: Hold) -> None:
+    async def may_request(self, context: HoldContext) -> None:
         """Replaces `Hold.may_request`, for a request that calls `turn` afterwards."""
-        if hold.limited and not self._take(1):
+        if context.budget.is_limited and not self._take(1):
             await self._wait(self._others, 1)
-        await hold.may_request()
+        await context.budget.may_request()
 
-    async def turn(self, hold: Hold, *, reuses: bool = False) -> bool:
+    async def turn(self, context: HoldContext, *, reuses: bool = False) -> bool:
         """Wait until a request may start. Return False if it must not, because a cooldown began meanwhile."""
         cost = REUSE_COST if reuses else 1
         if self._take(cost):
             return True
-        await self._wait(self._paced if hold.limited else self._others, cost)
-        return not hold.held_back
+        await self._wait(self._paced if context.budget.is_limited else self._others, cost)
+        return not context.budget.in_cooldown
 
     async def _wait(self, queue: _Queue, cost: float) -> None:
         waiting = asyncio.get_running_loop().create_future()

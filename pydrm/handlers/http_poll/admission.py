@@ -12,7 +12,7 @@ from collections.abc import Hashable
 
 import attrs
 
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.agent.handles.outcomes.failure import POLL, FailedAttempt
 from pydrm.errors import Temporary
 from pydrm.handlers.http_poll.circuit_breakers import Blocked, CircuitBreakers, DuePoll
@@ -29,7 +29,7 @@ OTHERS_FAILED_DETAIL = "waiting, because other polls of this URL have failed"
 @attrs.define(eq=False, repr=False)
 class Admission:
     _plan: PollPlan
-    _hold: Hold
+    _context: HoldContext
     _clock: Clock
     _circuits: CircuitBreakers
     _host: Hashable
@@ -49,11 +49,11 @@ class Admission:
         failures = self._progress.position.failures
         self._poll = DuePoll(self._host, self._plan.url, self._plan.timeout_s, failures, self._guess.is_long_poll)
         while blocked := self._circuits.admit(self._poll, self._clock.now()):
-            if self._hold._attempts.is_requested:
+            if self._context.attempts.is_requested:
                 break
             self._show_blocked(blocked)
             await self._clock.sleep(min(blocked.wait_s, FAILED_WAIT_S))
-        self._hold._waiting(OTHERS_FAILED_DETAIL, "")
+        self._context.status.waiting(OTHERS_FAILED_DETAIL, "")
 
     def url_responded(self) -> None:
         self._circuits.succeeded(self._poll)
@@ -74,9 +74,9 @@ class Admission:
     def _show_blocked(self, blocked: Blocked) -> None:
         """Report that a circuit breaker is open. Raises Temporary if that counts as another failure of this poll."""
         if blocked.failure is None:
-            self._hold._waiting(OTHERS_FAILED_DETAIL, OTHERS_FAILED_DETAIL)
+            self._context.status.waiting(OTHERS_FAILED_DETAIL, OTHERS_FAILED_DETAIL)
             return
-        self._hold._waiting(OTHERS_FAILED_DETAIL, "")
+        self._context.status.waiting(OTHERS_FAILED_DETAIL, "")
         detail = f"{blocked.failure.detail}; circuit breaker open after repeated failures"
         failure = attrs.evolve(blocked.failure, detail=detail, retry_after_s=None)
         # Another poll's success ends a backoff or a quarantine. Among quiet long polls, that may take a minute.
@@ -85,5 +85,5 @@ class Admission:
                 raise self._failures.poll_failed(failure)
             raise failure.attach(Temporary(detail))
         # No failure is counted, but the resource may still be moved if this persists.
-        self._hold.stays = POLL.stays(failure)
+        self._context.status.stays = POLL.stays(failure)
         self._status.show_retrying(failure)

@@ -6,7 +6,7 @@ Unlike the delay of a failure, such a delay starts no cooldown for other polls.
 
 import attrs
 
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.handlers.http.rejection import failed_response
 from pydrm.handlers.http.response import HttpResponse
 from pydrm.handlers.http_poll.plan import PollPlan
@@ -17,7 +17,7 @@ from pydrm.system.clock import Clock
 @attrs.define(eq=False, repr=False)
 class ServerDelays:
     _plan: PollPlan
-    _hold: Hold
+    _context: HoldContext
     _clock: Clock
     # When the delays of the current poll end, on the node's clock, or 0.
     _until: float = 0.0
@@ -49,5 +49,5 @@ class ServerDelays:
         """Return the seconds that are left of the delays, and keep `refresh` and `reconnect` from shortening them."""
         left_s = max(self._until - self._clock.now(), 0.0) if self._until else 0.0
         if left_s:
-            self._hold._attempts.postpone(left_s)
+            self._context.attempts.postpone(left_s)
         return left_s

@@ -9,13 +9,13 @@ from contextlib import AbstractContextManager
 
 import attrs
 
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.handlers.http_poll.progress import Progress
 
 
 @attrs.define(eq=False, repr=False)
 class ReleaseGuard:
-    _hold: Hold
+    _context: HoldContext
     _progress: Progress
     # The block that a release waits for, if any. An `ExitStack` would take about 800 bytes for each resource.
     _finishing: AbstractContextManager[None] | None = None
@@ -24,13 +24,13 @@ class ReleaseGuard:
         """Make a release wait until `allow` is called. Raises Releasing if one has begun."""
         self.allow()
         # Saved when the release begins, because a poller that is force-closed later cannot save anything.
-        finishing = self._hold._calls.finishing("the poll", self._progress.save_as_due)
+        finishing = self._context.closing.finishing("the poll", self._progress.save_as_due)
         finishing.__enter__()
         self._finishing = finishing
 
     def delay_unless_begun(self) -> None:
         """Like `delay`, for a page that continues even if a release has begun."""
-        if not self._hold._calls.is_closing:
+        if not self._context.closing.has_begun:
             self.delay()
 
     def allow(self) -> None:

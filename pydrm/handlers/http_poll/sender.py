@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import attrs
 from multidict import CIMultiDict, CIMultiDictProxy
 
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.errors import HandlerError
 from pydrm.handlers.delivery.calling import drop_if_fenced
@@ -51,7 +51,7 @@ class Sender:
     """
 
     _plan: PollPlan
-    _hold: Hold
+    _context: HoldContext
     _clock: Clock
     _counts: Counts
     _client: HttpClient | HookedClient
@@ -73,14 +73,14 @@ class Sender:
         url = url_of(target, request.url)
         conditions = {} if validators.at and not plan.follow_redirects else validators.conditions()
         # A long poll that has no response yet may be healthy.
-        self._hold.stays = plan.timeout_s > TIMEOUT_S
+        self._context.status.stays = plan.timeout_s > TIMEOUT_S
         awaits_news = plan.timeout_s > TIMEOUT_S and plan.method != "POST"
         if awaits_news:
             self._release.allow()
         begun_at = self._clock.now()
         try:
             fetched = await self._client.send(
-                self._hold,
+                self._context,
                 plan.method,
                 url,
                 {**request.headers, **conditions} if conditions else request.headers,
@@ -102,7 +102,7 @@ class Sender:
             attempt = UnusableAttempt.described(str(error), "the response was too long")
             raise self._failures.poll_failed(attempt) from error
         self.took_s = self._clock.now() - begun_at
-        drop_if_fenced(self._hold, self._counts)
+        drop_if_fenced(self._context, self._counts)
         if awaits_news:
             self._release.delay_unless_begun()
         status = fetched.status
@@ -128,7 +128,7 @@ class Sender:
         if is_error_page and fetched.body_error:
             attempt = FailedAttempt(f"HTTP status {fetched.status}: {fetched.body_error}", fetched.status, reached=True)
             raise self._failures.poll_failed(attempt, fetched.body)
-        self._hold._succeeded(begun_at)
+        self._context.attempts.succeeded(begun_at)
         return _without_validators(fetched) if is_error_page else fetched
 
     def _reject(self, fetched: HttpResponse, url: str, begun_at: float) -> ErrorResponse:
@@ -136,7 +136,7 @@ class Sender:
             self._admission.url_responded()
         detail = f"HTTP status {fetched.status}"
         if is_redirect(fetched):
-            target = self._hold._redact(target_of(url, fetched))
+            target = self._context.redactor.redact(target_of(url, fetched))
             detail += f", a redirect, which is not followed; change url to {target}, or set follow_redirects"
         detail += redirect_note(self._progress.request.url, fetched.url)
         attempt = failed_response(detail, fetched, self._clock, max_s=self._plan.wait_max_s)

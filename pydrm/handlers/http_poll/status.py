@@ -9,7 +9,7 @@ import enum
 
 import attrs
 
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.handlers.http_poll.position import PollPosition
 
@@ -26,7 +26,7 @@ class _Shown(enum.Enum):
 
 @attrs.define(eq=False, repr=False)
 class PollStatus:
-    _hold: Hold
+    _context: HoldContext
     _interval_s: float
     _shown: _Shown = _Shown.NOT_OPEN
 
@@ -40,10 +40,10 @@ class PollStatus:
         shown = _Shown.OPEN_BUT_RARE if is_rare else _Shown.OPEN
         if shown is not self._shown:
             self._shown = shown
-            self._hold.ready(RARE_POLL_DETAIL if is_rare else "")
+            self._context.status.ready(RARE_POLL_DETAIL if is_rare else "")
 
     def show_retrying(self, failure: FailedAttempt) -> None:
         """Report that the resource isn't open because of *failure*, although its run continues."""
         self._shown = _Shown.NOT_OPEN
-        self._hold._failed(failure)
-        self._hold.retrying(failure.detail)
+        self._context.attempts.failed(failure)
+        self._context.status.retrying(failure.detail)

@@ -9,7 +9,7 @@ from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 from redis.exceptions import RedisError
 
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.handlers.net.abort import abort, expect_close
 from pydrm.handlers.net.connect import handing_over
 from pydrm.handlers.net.dial import dial
@@ -28,13 +28,13 @@ _tls = TlsContexts()
 
 class GuardedConnection(Connection):
     """
-    A connection to *address* that *hold* guards, or shares with other holds of this node. Always call `abort`.
+    A connection to *address* that *context* guards, or shares with other holds of this node. Always call `abort`.
 
     Attributes:
         writer: The stream for commands, once connected.
     """
 
-    def __init__(self, address: RedisAddress, hold: Hold, *, timeout_s: float, shared: bool) -> None:
+    def __init__(self, address: RedisAddress, context: HoldContext, *, timeout_s: float, shared: bool) -> None:
         super().__init__(
             host=address.host,
             port=address.port,
@@ -51,7 +51,7 @@ class GuardedConnection(Connection):
         self.writer: asyncio.StreamWriter | None = None
         self._stream: _Protocol | None = None
         self._target = address
-        self._hold = hold
+        self._context = context
         self._timeout_s = timeout_s
         self._shared = shared
 
@@ -69,8 +69,8 @@ class GuardedConnection(Connection):
 
     async def _connect(self) -> None:
         target = self._target
-        tls = await _tls.of(self._hold, **target.route.tls_files) if target.secure else None
-        sock = await dial(self._hold, target.host, target.port, timeout_s=self._timeout_s, shared=self._shared)
+        tls = await _tls.of(self._context, **target.route.tls_files) if target.secure else None
+        sock = await dial(self._context, target.host, target.port, timeout_s=self._timeout_s, shared=self._shared)
         # As `asyncio.open_connection` does, with another protocol.
         loop = asyncio.get_running_loop()
         reader = asyncio.StreamReader(loop=loop)

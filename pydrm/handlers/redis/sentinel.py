@@ -13,7 +13,7 @@ from collections.abc import Callable
 import attrs
 from redis.exceptions import AuthenticationError, RedisError
 
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.errors import Fenced
 from pydrm.handlers.redis.connection import GuardedConnection
 from pydrm.handlers.redis.server import ConnectionLost, RedisAddress, Sentinels
@@ -27,7 +27,7 @@ FOLLOW_S = 5.0
 
 
 async def find_primary(
-    address: RedisAddress, sentinels: Sentinels, hold: Hold, *, shared: bool
+    address: RedisAddress, sentinels: Sentinels, context: HoldContext, *, shared: bool
 ) -> tuple[tuple[str, int], int]:
     """
     Return the host and port that most Sentinels name, and the Unix time of the query in milliseconds.
@@ -41,7 +41,7 @@ async def find_primary(
     requested_ms = round(SystemClock().wall() * 1000)
     login = attrs.evolve(address, database=0, username=sentinels.username, password=sentinels.password, sentinels=None)
     queries = [
-        asyncio.create_task(_query(attrs.evolve(login, host=host, port=port), sentinels.service, hold, shared))
+        asyncio.create_task(_query(attrs.evolve(login, host=host, port=port), sentinels.service, context, shared))
         for host, port in sentinels.servers
     ]
     votes: Counter[tuple[str, int]] = Counter()
@@ -84,7 +84,7 @@ class Follower:
         self,
         address: RedisAddress,
         node: str,
-        current_hold: Callable[[], Hold | None],
+        current_hold: Callable[[], HoldContext | None],
         on_change: Callable[[str], None],
     ) -> None:
         self.primary = (address.host, address.port)
@@ -124,16 +124,16 @@ class _Check:
             # A follower that connects during the query may know a newer primary than the reply.
             followers = set(self.followers)
             holds = (follower.current_hold() for follower in followers)
-            hold = next((one for one in holds if one is not None and one.valid), None)
-            if hold is None:
+            context = next((one for one in holds if one is not None and one.lease.valid), None)
+            if context is None:
                 continue
             try:
-                primary, confirmed_ms = await find_primary(group, group.sentinels, hold, shared=True)
+                primary, confirmed_ms = await find_primary(group, group.sentinels, context, shared=True)
             except ConnectionLost, Fenced:
                 continue  # the primary works without its Sentinels
             finally:
                 # An unreachable Sentinel does not mean that this node cannot reach the resource.
-                hold._attempts.connected()
+                context.attempts.connected()
             for follower in followers & self.followers:
                 if follower.primary != primary:
                     follower.on_change(f"the primary of {group.sentinels.service!r} is now {primary[0]}:{primary[1]}")
@@ -145,9 +145,9 @@ class _Check:
 _checks: dict[tuple[asyncio.AbstractEventLoop, str, RedisAddress], _Check] = {}
 
 
-async def _query(sentinel: RedisAddress, service: str, hold: Hold, shared: bool) -> tuple[str, int]:
+async def _query(sentinel: RedisAddress, service: str, context: HoldContext, shared: bool) -> tuple[str, int]:
     timeout_s = sentinel.connect_timeout_s or TIMEOUT_S
-    connection = GuardedConnection(sentinel, hold, timeout_s=timeout_s, shared=shared)
+    connection = GuardedConnection(sentinel, context, timeout_s=timeout_s, shared=shared)
     try:
         async with asyncio.timeout(timeout_s):
             await connection.connect()  # type: ignore[no-untyped-call]

@@ -11,7 +11,7 @@ from importlib.util import find_spec
 
 import attrs
 
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.agent.handles.outcomes.failure import FailedAttempt, Origin
 from pydrm.core.state.records.resource import Resource
 from pydrm.errors import InvalidResource, Temporary
@@ -119,11 +119,11 @@ def url_warnings(resource: Resource) -> list[str]:
     return []
 
 
-def warn_about_secret_url(address: RedisAddress, hold: Hold) -> str:
+def warn_about_secret_url(address: RedisAddress, context: HoldContext) -> str:
     """Log and return the warning about a URL that only its holder can read, or return ""."""
-    if not address.warning or not references([hold.resource.get("url")]):
+    if not address.warning or not references([context.resource.get("url")]):
         return ""
-    _warn_once(hold.resource.id, address.warning)
+    _warn_once(context.resource.id, address.warning)
     return address.warning
 
 

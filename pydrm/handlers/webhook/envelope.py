@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 import attrs
 
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.errors import Permanent, Temporary
 from pydrm.handlers.fields.reader import read_held
 from pydrm.handlers.fields.route import Route, route_fields
@@ -41,17 +41,17 @@ class Envelope:
     files: SecretFiles
 
     @classmethod
-    async def held(cls, hold: Hold) -> Envelope:
+    async def held(cls, context: HoldContext) -> Envelope:
         """
-        Read the secrets of the webhook of *hold*. From then on, `Hold._redact` removes those that are sent.
+        Read the secrets of the webhook of *context*. From then on, `Hold._redact` removes those that are sent.
 
         Raises:
             Temporary: A secret is missing.
             Permanent: A secret is invalid.
         """
-        references = url_references(hold.resource) if has_url_secrets(hold.resource) else []
+        references = url_references(context.resource) if has_url_secrets(context.resource) else []
         in_url = Secrets({reference[1:-1]: await read_secret(reference) for reference in references})
-        subscription = read_held(hold, in_url, lambda read: WebhookSubscription.of(read, in_url))
+        subscription = read_held(context, in_url, lambda read: WebhookSubscription.of(read, in_url))
         keys, others = [], {}
         for secret in subscription.secrets:
             text = await read_secret(secret)
@@ -68,11 +68,11 @@ class Envelope:
         in_headers = {value[1:-1]: headers[name] for name, value in subscription.headers.items() if is_reference(value)}
         sent = Secrets({**in_url.values, **in_headers})
         if sent.values:
-            hold._redact_with("webhook", sent.redact)
-        if "proxy" in (names := route_fields(hold.resource)):
-            others.update((await Secrets.held(hold, ["proxy"])).values)
+            context.redactor.use("webhook", sent.redact)
+        if "proxy" in (names := route_fields(context.resource)):
+            others.update((await Secrets.held(context, ["proxy"])).values)
         files = SecretFiles({**others, **sent.values})
-        return cls(subscription, tuple(keys), headers, await Route.held(hold, names), sent, files)
+        return cls(subscription, tuple(keys), headers, await Route.held(context, names), sent, files)
 
     def keys_for(self, request: OutgoingRequest) -> tuple[bytes, ...]:
         """Check what a hook has set in *request*, and return the signing keys. Raises Temporary if it is invalid."""

@@ -12,8 +12,9 @@ from collections import defaultdict
 
 import attrs
 
-from pydrm.agent.handles.interface.hold import Hold, log_fields
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.agent.handles.outcomes.failure import FailedAttempt
+from pydrm.agent.handles.parts.lease import log_fields
 from pydrm.agent.reports.truncation import shown
 from pydrm.handlers.webhook.sender import NOT_SENT
 from pydrm.system.log import event, get_logger
@@ -56,14 +57,14 @@ class LimitedWarnings:
     def __init__(self) -> None:
         self._quotas: defaultdict[str, _Quota] = defaultdict(lambda: _Quota(NODE_WARNINGS_MAX, _NODE_PERIOD_S))
 
-    def warn(self, name: str, hold: Hold, text: str, now: float, otherwise: int = logging.DEBUG) -> bool:
+    def warn(self, name: str, context: HoldContext, text: str, now: float, otherwise: int = logging.DEBUG) -> bool:
         """Log *text* as a warning, or at the level *otherwise* beyond the limit. Return whether it was a warning."""
         quota = self._quotas[name]
         if warns := quota.has_room(now):
             quota.use(now)
             if not quota.has_room(now):
                 text += f". No others are logged for {quota.ends_at - now:.0f} s; see `pydrm resources --kind webhook`"
-        logger.log(logging.WARNING if warns else otherwise, "%s", text, extra=event(name, log_fields(hold)))
+        logger.log(logging.WARNING if warns else otherwise, "%s", text, extra=event(name, log_fields(context)))
         return warns
 
 
@@ -76,8 +77,8 @@ class ReceiverLog:
             didn't. Every node tries an unreachable receiver, but only one of them should log it.
     """
 
-    def __init__(self, hold: Hold, warnings: LimitedWarnings, moved_after_s: float | None) -> None:
-        self._hold = hold
+    def __init__(self, context: HoldContext, warnings: LimitedWarnings, moved_after_s: float | None) -> None:
+        self._context = context
         self._warnings = warnings
         self._quota = _Quota(RECEIVER_WARNINGS_MAX, _RECEIVER_PERIOD_S)
         self._is_paused = False
@@ -109,12 +110,12 @@ class ReceiverLog:
         if not self._is_paused:  # concurrent requests each get a 410
             self._is_paused = True
             text = f"pausing this webhook until you resume it: {_cause(failure)}"
-            self._warnings.warn("webhook.paused", self._hold, text, now)
+            self._warnings.warn("webhook.paused", self._context, text, now)
 
     def recovered(self, now: float) -> None:
         # This needs its own limit: the previous holder may have failed for thousands, and warned of only a few.
         if self._logged:
-            self._warnings.warn("webhook.recovered", self._hold, "deliveries succeed again", now, logging.INFO)
+            self._warnings.warn("webhook.recovered", self._context, "deliveries succeed again", now, logging.INFO)
         self._moved_after_s, self._first_failed_at, self._failures, self._logged = None, math.inf, 0, ()
 
     def _keeps_losing(self, now: float, least_s: float) -> bool:
@@ -129,7 +130,7 @@ class ReceiverLog:
     def _warn(self, failure: FailedAttempt, now: float) -> None:
         """Log *failure*. Beyond either limit, a later failure is logged instead."""
         text = f"deliveries keep failing: {_cause(failure)}"
-        if self._quota.has_room(now) and self._warnings.warn("webhook.failing", self._hold, text, now):
+        if self._quota.has_room(now) and self._warnings.warn("webhook.failing", self._context, text, now):
             self._quota.use(now)
             self._logged = (*self._logged, failure.summary)[-_CAUSES_MAX:]
 

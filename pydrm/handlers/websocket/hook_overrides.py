@@ -7,22 +7,22 @@ from msgspec.structs import replace
 from websockets.exceptions import InvalidURI
 from websockets.uri import WebSocketURI
 
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.errors import Temporary
 from pydrm.handlers.http.connect_hook import Connect
 from pydrm.handlers.http.hook_values import checked_headers, checked_max_age
 from pydrm.handlers.websocket.endpoint import Endpoint, message_text, url_parts
 
 
-def connect_of(endpoint: Endpoint, hold: Hold) -> Connect:
+def connect_of(endpoint: Endpoint, context: HoldContext) -> Connect:
     """Build the `Connect` object for a hook from the rendered definition."""
     return Connect(
         endpoint.url,
         dict(endpoint.headers),
         list(endpoint.subscribe),
-        hold,
+        context.hold,
         endpoint.options.max_age_s,
-        hold._attempts.needs_credentials,
+        context.attempts.needs_credentials,
     )
 
 

@@ -15,7 +15,7 @@ from pydrm.agent.checkpoints.waiters import Waiter
 from pydrm.agent.handles.app_code.leftovers import Leftovers
 from pydrm.agent.handles.close.steps import CALLBACK_PART
 from pydrm.agent.handles.handle import Handle
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.context import HoldContext, HoldServices
 from pydrm.agent.handles.interface.kind import Kind
 from pydrm.agent.handles.parts.services import GroupBudget
 from pydrm.agent.handles.status.handle_status import HandleServices
@@ -116,27 +116,19 @@ class Held:
         self.raised: list[float] = []
         self.waiter: Waiter | None = None
         self._saves = saves
-        self.hold = Hold(
-            as_stored(resource),
-            token,
-            "a",
-            incarnation,
-            lease=self.lease,
-            fence=self.fence,
-            clock=clock,
-            owner=self.handle,
-            event_store=cluster.access if cluster is not None else discarding_store(),
-            budget=budget,
-        )
-        self._verdict = self.hold._attempts.verdict
-        self.task = create_lazy_task(self.handle.run(kind, self.hold))
+        event_store = cluster.access if cluster is not None else discarding_store()
+        shared = HoldServices("a", self.lease, self.fence, clock, event_store)
+        self.context = HoldContext(as_stored(resource), token, incarnation, shared, self.handle, budget=budget)
+        self.hold = self.context.hold
+        self._verdict = self.context.attempts.verdict
+        self.task = create_lazy_task(self.handle.run(kind, self.context))
         self.handle.run_by(self.task)
 
     def _record_change(self, handle: Handle) -> None:
         # A stall or a verdict changes neither the condition nor the detail.
         before, self._stall = self._stall, (handle.stall, handle.stall_ms)
         status = (handle.condition, handle.detail)
-        verdict, self._verdict = self._verdict, self.hold._attempts.verdict
+        verdict, self._verdict = self._verdict, self.context.attempts.verdict
         is_verdict = verdict != self._verdict and status == (self.told or [(Condition.OPENING, "")])[-1]
         if before == self._stall and not is_verdict:
             self.told.append(status)
@@ -209,11 +201,11 @@ class Held:
 
     def release_timeout_s(self, close_timeout_s: float) -> float:
         """Return how long a release may take. As on a node, the time for `before_close` comes on top."""
-        return close_timeout_s * (1 if self.hold._before_close is None else 1 + CALLBACK_PART)
+        return close_timeout_s * (1 if self.context.connection.before_close is None else 1 + CALLBACK_PART)
 
     async def end_lease(self) -> None:
         """Expire the lease as the agent does: pass the deadline, shut down the sockets, then cancel the handler."""
         self.lease.deadline = 0.0
-        self.hold._cut()
+        self.context.disconnect()
         self.handle.force_close()
         await asyncio.wait({self.task})

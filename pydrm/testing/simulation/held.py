@@ -22,7 +22,7 @@ from functools import partial
 from math import floor
 from typing import cast
 
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold, context_of
 from pydrm.system.clock import Clock, Random
 from pydrm.testing.simulation.third_party import Connection, Host, SimThirdParty
 
@@ -47,9 +47,9 @@ def held_by(host: Host, third_party: SimThirdParty, random: Random, clock: Clock
         try:
             # A hold needs only `shutdown` and `fileno` of a socket, and the connection has both.
             hold.guard(cast(socket.socket, connection))
-            hold._attempts.connecting(partial(third_party.probe, host))
+            context_of(hold).attempts.connecting(partial(third_party.probe, host))
             await connection.connect()
-            hold._attempts.connected()
+            context_of(hold).attempts.connected()
             await asyncio.sleep(random.random() * (1.0 if mood() == "slow" else 0.01))
             if mood() == "raises" and random.random() < 0.3:
                 raise RuntimeError("simulated handler failure")
@@ -91,7 +91,7 @@ def held_by(host: Host, third_party: SimThirdParty, random: Random, clock: Clock
 
 async def _finish_work(hold: Hold, connection: Connection, random: Random, behaviour: object) -> None:
     """Act for the resource until the work is done. Like an SDK's listener, this doesn't check `hold.valid`."""
-    third_party, is_guarded = connection.third_party, hold._fence.is_guarded(hold.token)
+    third_party, is_guarded = connection.third_party, context_of(hold).services.fence.is_guarded(hold.token)
     steps = int(10 * random.random())
     while steps > 0 or (third_party.moody and behaviour in ("hangs", "refuses")):
         steps -= 1

@@ -12,7 +12,7 @@ from typing import Any, cast
 
 import attrs
 
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import Temporary
 from pydrm.handlers.fields.reader import FieldReader
@@ -114,22 +114,22 @@ class SimOrigin:
         read.reject_unknown()
         return options
 
-    def fetcher(self, hold: Hold) -> _SimFetcher:
-        return _SimFetcher(self, hold)
+    def fetcher(self, context: HoldContext) -> _SimFetcher:
+        return _SimFetcher(self, context)
 
 
 class _SimFetcher:
-    def __init__(self, origin: SimOrigin, hold: Hold) -> None:
+    def __init__(self, origin: SimOrigin, context: HoldContext) -> None:
         self._origin = origin
-        self._hold = hold
+        self._context = context
         self._connection: Connection | None = None
 
     async def open(self, api: Api) -> None:
-        origin, hold = self._origin, self._hold
+        origin, context = self._origin, self._context
         await self.close()
-        self._connection = origin.third_party.make_connection(origin.host, hold.resource.id, hold.token)
+        self._connection = origin.third_party.make_connection(origin.host, context.resource.id, context.token)
         # A hold needs only `shutdown` and `fileno` of a socket, and the connection has both.
-        hold.guard(cast(Any, self._connection))
+        context.lease.guard(cast(Any, self._connection))
         try:
             await self._connection.connect()
         except ConnectionError as error:
@@ -137,7 +137,7 @@ class _SimFetcher:
 
     async def fetch(self, known: Mapping[str, Json]) -> FetchedList | None:
         assert self._connection is not None, "open() must be called first"
-        if self._connection.open and self._hold.valid:
+        if self._connection.open and self._context.lease.valid:
             self._connection.act()
         response = await self._origin.listing.ask(known.get("serial"))
         if response is None:

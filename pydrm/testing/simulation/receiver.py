@@ -15,7 +15,7 @@ from functools import partial
 
 import attrs
 
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.core.state.records.events import DeliveryState
 from pydrm.core.state.state import State
 from pydrm.engine import resource_of
@@ -185,18 +185,18 @@ class SimPoster:
     host: Host
     outside: SimThirdParty | None = None
 
-    async def post(self, hold: Hold, post: Post) -> Reply:
+    async def post(self, context: HoldContext, post: Post) -> Reply:
         receiver = self.receiver
         await asyncio.sleep(_LATENCY_S * receiver.random())
         if self.outside is not None:
             try:
                 await self.outside.leave(self.host, post.timeout_s)
             except ConnectionError as error:
-                hold._attempts.connecting(partial(self.outside.leave, self.host))
+                context.attempts.connecting(partial(self.outside.leave, self.host))
                 raise RequestFailed(str(error), sent=False) from None
         if receiver.refuses:
             raise RequestFailed("the receiver refused the connection", sent=False)
-        if not hold.valid:
+        if not context.lease.valid:
             raise RequestFailed("the hold is no longer valid", sent=False)
         replied: asyncio.Future[int] = asyncio.get_running_loop().create_future()
 
@@ -204,8 +204,8 @@ class SimPoster:
             replied.get_loop().call_soon_threadsafe(_resolve, replied, status)
 
         key = (post.url.rpartition("/")[2], post.headers["webhook-id"])
-        promise = Promise(once=post.fresh, ordered=bool(hold.resource.get("ordered")))
-        request, problem = receiver._repeats.sent(hold, key[1])
+        promise = Promise(once=post.fresh, ordered=bool(context.resource.get("ordered")))
+        request, problem = receiver._repeats.sent(context, key[1])
         receiver._violate(problem)
         receiver.sent(self.host, key, promise, response)
         try:

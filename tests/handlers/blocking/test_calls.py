@@ -11,7 +11,7 @@ import pytest
 
 from pydrm import Message, Resource, Temporary
 from pydrm.agent.handles.app_code.run import AppFailed, run_app
-from pydrm.agent.handles.work.running_work import Releasing
+from pydrm.agent.handles.work.closing import Releasing
 from pydrm.handlers.blocking import functions
 from pydrm.handlers.blocking.functions import CallbackThreads
 from pydrm.handlers.delivery.calling import CallbackFailed, MessageCall

@@ -9,8 +9,9 @@ from traceback import walk_tb
 from weakref import WeakKeyDictionary
 
 from pydrm.agent.handles.app_code.redaction import loggable
-from pydrm.agent.handles.interface.hold import Hold, log_fields
-from pydrm.agent.handles.work.running_work import Releasing
+from pydrm.agent.handles.interface.context import HoldContext
+from pydrm.agent.handles.parts.lease import log_fields
+from pydrm.agent.handles.work.closing import Releasing
 from pydrm.errors import DrmError
 from pydrm.system.bugs import record_crash
 from pydrm.system.log import event, get_logger
@@ -45,7 +46,7 @@ _LOST_CONNECTION_NAMES = frozenset(
 _logged: WeakKeyDictionary[asyncio.AbstractEventLoop, dict[object, tuple[float, int]]] = WeakKeyDictionary()
 
 
-def log_bug(hold: Hold, component: str, error: BaseException) -> bool:
+def log_bug(context: HoldContext, component: str, error: BaseException) -> bool:
     """
     Log *error*, unless it is expected or was logged recently. Return whether it is a bug. Call it on the event loop.
 
@@ -56,7 +57,7 @@ def log_bug(hold: Hold, component: str, error: BaseException) -> bool:
         return False
     record_crash(error)
     loop = asyncio.get_running_loop()
-    logged, key = _logged.setdefault(loop, {}), (hold.node, signature_of(error))
+    logged, key = _logged.setdefault(loop, {}), (context.node, signature_of(error))
     if len(logged) >= _TRACEBACKS_MAX:
         logged.clear()
     logged_at, repeats = logged.get(key, (float("-inf"), 0))
@@ -69,8 +70,8 @@ def log_bug(hold: Hold, component: str, error: BaseException) -> bool:
         component,
         type(error).__name__,
         f" (not logged since the last time: {repeats})" if repeats else "",
-        exc_info=loggable(hold, error),
-        extra=event("resource.exception", log_fields(hold)),
+        exc_info=loggable(context, error),
+        extra=event("resource.exception", log_fields(context)),
     )
     return True
 

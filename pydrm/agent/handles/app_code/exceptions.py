@@ -13,18 +13,18 @@ from types import FrameType
 from typing import Any
 
 from pydrm.agent.handles.app_code.redaction import without_secrets
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.agent.handles.outcomes.failure import FailedAttempt, delay_of
 from pydrm.agent.reports.truncation import message_of
 from pydrm.errors import HandlerError, Reconnect, Temporary
 
 
-def described(hold: Hold, error: BaseException) -> str:
+def described(context: HoldContext, error: BaseException) -> str:
     """Return the type and the redacted message of the application's *error*, or of the first in its group."""
     error = next(leaves(error))
     if is_cancellation(error):
         return "CancelledError: an operation that it awaited was cancelled"
-    return ": ".join(filter(None, (type(error).__name__, message_of(error, partial(without_secrets, hold)))))
+    return ": ".join(filter(None, (type(error).__name__, message_of(error, partial(without_secrets, context)))))
 
 
 def place_of(error: BaseException, function: Callable[..., Any]) -> str:
@@ -38,9 +38,9 @@ def place_of(error: BaseException, function: Callable[..., Any]) -> str:
     return f" (line {lines[-1]} of {file.rpartition('/')[2]})" if lines else ""
 
 
-def redacted_in_place(hold: Hold, error: HandlerError) -> HandlerError:
+def redacted_in_place(context: HoldContext, error: HandlerError) -> HandlerError:
     """Redact the message of *error* and return it. If its class has its own `__str__`, return a replacement."""
-    detail = without_secrets(hold, message_of(error))
+    detail = without_secrets(context, message_of(error))
     if detail != message_of(error):
         object.__setattr__(error, "args", (detail,))  # a subclass may be frozen
     if detail == message_of(error):

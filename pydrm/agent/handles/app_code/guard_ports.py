@@ -71,15 +71,15 @@ def _guarding(connect: Callable[[socket.socket, Any], Any]) -> Callable[[socket.
         run = CURRENT_RUN.get()
         if run is None or not isinstance(address, tuple) or len(address) < 2 or address[1] not in run.ports:
             return connect(sock, address)
-        if (hold := run.hold) is None:
+        if (context := run.context) is None:
             raise _fenced(run, address[1])
-        hold.guard(sock)
+        context.lease.guard(sock)
         try:
             return connect(sock, address)
         finally:
             # The run may have ended while this thread was between the two calls. Shutting down a socket that is not yet
             # connected has no lasting effect.
-            if run.hold is None:
+            if run.context is None:
                 shut(closable(sock))
                 raise _fenced(run, address[1])
 

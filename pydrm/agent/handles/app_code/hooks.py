@@ -15,8 +15,10 @@ import attrs
 
 from pydrm.agent.handles.app_code.redaction import loggable
 from pydrm.agent.handles.app_code.run import AppFailed, AtRelease, run_app
-from pydrm.agent.handles.interface.hold import Hold, log_fields
+from pydrm.agent.handles.interface.context import HoldContext
+from pydrm.agent.handles.interface.hold import Hold
 from pydrm.agent.handles.outcomes.failure import FailedAttempt
+from pydrm.agent.handles.parts.lease import log_fields
 from pydrm.agent.reports.truncation import message_of
 from pydrm.core.state.records.failures import Scope
 from pydrm.errors import ConfigurationError, Fenced, HandlerError, Permanent, Reconnect
@@ -42,26 +44,26 @@ class HoldHooks:
         """Register *hook*. Raises `ConfigurationError` if it isn't an async function."""
         self._released.append(_checked(hook, "on_released"))
 
-    async def assigned(self, hold: Hold) -> None:
+    async def assigned(self, context: HoldContext) -> None:
         """Run the `on_assigned` hooks; see `run_app`. Once the first has started, a release waits for all of them."""
         try:
             if self._assigned:
-                await run_app(hold, "on_assigned", self._assign, hold, is_hook=True)
+                await run_app(context, "on_assigned", self._assign, context, is_hook=True)
         except HandlerError as error:
             attrs.evolve(FailedAttempt.of(error), scope=Scope.STARTUP).attach(error)
             raise
-        if hold._attempts.last_failure is not None and hold._attempts.last_failure.raised is Reconnect:
-            hold._attempts.worked((Scope.SESSION,))
+        if context.attempts.last_failure is not None and context.attempts.last_failure.raised is Reconnect:
+            context.attempts.worked((Scope.SESSION,))
 
-    async def _assign(self, hold: Hold) -> None:
+    async def _assign(self, context: HoldContext) -> None:
         for hook in self._assigned:
-            hold._may_call()
+            context.lease.begin_checked_call()
             try:
-                await hook(hold)
+                await hook(context.hold)
             except ConfigurationError as error:  # as in a handler
                 raise Permanent(message_of(error)) from None
 
-    async def released(self, hold: Hold, timeout_s: float) -> None:
+    async def released(self, context: HoldContext, timeout_s: float) -> None:
         """
         Run the `on_released` hooks, and cancel them after *timeout_s* in total.
 
@@ -69,7 +71,7 @@ class HoldHooks:
         """
         if not self._released:
             return
-        fields, began_s = log_fields(hold), hold._clock.now()
+        fields, began_s = log_fields(context), context.clock.now()
         # The next holder is waiting, so the time in which a hook waits for a thread counts too.
         limit = asyncio.timeout(timeout_s)
         try:
@@ -77,19 +79,27 @@ class HoldHooks:
                 for hook in self._released:
                     try:
                         await run_app(
-                            hold, "on_released", hook, hold, at_release=AtRelease.CLEANUP, logs=False, is_hook=True
+                            context,
+                            "on_released",
+                            hook,
+                            context.hold,
+                            at_release=AtRelease.CLEANUP,
+                            logs=False,
+                            is_hook=True,
                         )
                     except (HandlerError, Fenced) as failure:
                         error = failure.error if isinstance(failure, AppFailed) and failure.error else failure
                         logger.error(
-                            "on_released failed", exc_info=loggable(hold, error), extra=event("callback.failed", fields)
+                            "on_released failed",
+                            exc_info=loggable(context, error),
+                            extra=event("callback.failed", fields),
                         )
         except TimeoutError:
             pass
         except asyncio.CancelledError:
             if not limit.expired():
                 text = "on_released was cancelled after %.3g s, because its resource was force-closed"
-                logger.warning(text, hold._clock.now() - began_s, extra=event("callback.overdue", fields))
+                logger.warning(text, context.clock.now() - began_s, extra=event("callback.overdue", fields))
             raise
         finally:
             # The time may run out just as the resource is force-closed.

@@ -190,7 +190,7 @@ def _scan() -> dict[Run, list[_Leftover]]:
 
 def _ended_run(context: contextvars.Context) -> Run | None:
     run = context.get(CURRENT_RUN)
-    return run if run is not None and run.hold is None else None
+    return run if run is not None and run.context is None else None
 
 
 def _to_thread_calls(stacks: Iterable[FrameType]) -> Iterator[tuple[contextvars.Context, object]]:

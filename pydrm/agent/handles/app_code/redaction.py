@@ -7,7 +7,7 @@ A callback may quote a message in which the server echoes a credential.
 import re
 from collections.abc import Iterator
 
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.agent.handles.interface.secret_policy import REFERENCE
 from pydrm.core.state.records.resource import Resource
 from pydrm.text.redaction import redact
@@ -19,15 +19,15 @@ _CREDENTIAL = re.compile("auth|cookie|key|password|secret|token", re.IGNORECASE)
 _SECRET_CHARACTERS_MIN = 4
 
 
-def without_secrets(hold: Hold, text: str) -> str:
+def without_secrets(context: HoldContext, text: str) -> str:
     """Return *text* without the secrets that the handler has read, and without those in the definition."""
-    return redact(hold._redact(text), dict.fromkeys(_literal_secrets(hold.resource), "{redacted}"))
+    return redact(context.redactor.redact(text), dict.fromkeys(_literal_secrets(context.resource), "{redacted}"))
 
 
-def loggable(hold: Hold, error: BaseException) -> BaseException:
+def loggable(context: HoldContext, error: BaseException) -> BaseException:
     """Return the `exc_info` for *error*: a redacted copy if the resource has secrets, or else *error* itself."""
-    if hold._has_secrets or any(_literal_secrets(hold.resource)):
-        return redacted_error(error, lambda text: without_secrets(hold, text))
+    if context.redactor.has_secrets or any(_literal_secrets(context.resource)):
+        return redacted_error(error, lambda text: without_secrets(context, text))
     return error
 
 

@@ -27,11 +27,13 @@ from pydrm.agent.handles.app_code.exceptions import (
     redacted_in_place,
 )
 from pydrm.agent.handles.app_code.redaction import loggable, without_secrets
-from pydrm.agent.handles.interface.hold import Hold, log_fields
-from pydrm.agent.handles.interface.kind import Kind
+from pydrm.agent.handles.interface.context import HoldContext
+from pydrm.agent.handles.interface.kind import Kind, start_run
 from pydrm.agent.handles.outcomes.failure import FailedAttempt, Origin
 from pydrm.agent.handles.outcomes.work_record import HANG_S
-from pydrm.agent.handles.work.running_work import NotCalled, Releasing
+from pydrm.agent.handles.parts.lease import log_fields
+from pydrm.agent.handles.work.calls import NotCalled
+from pydrm.agent.handles.work.closing import Releasing
 from pydrm.core.state.records.failures import Scope
 from pydrm.errors import Fenced, HandlerError, Temporary
 from pydrm.system.log import event, get_logger
@@ -87,32 +89,32 @@ class HandlerFailed(Exception):
         self.is_logged = is_logged
 
     @classmethod
-    def of(cls, hold: Hold, error: BaseException) -> HandlerFailed:
+    def of(cls, context: HoldContext, error: BaseException) -> HandlerFailed:
         """Describe the *error* that has ended a run, and log it if it is a bug. Idempotent."""
         if isinstance(error, HandlerFailed):
             return error
         attempt = FailedAttempt.of(error)
-        detail = hold._without_registered(attempt.detail)
+        detail = context.redactor.without_registered(attempt.detail)
         if is_cancellation(error):
             detail = "an operation awaited by the handler was cancelled"
         elif isinstance(error, ExceptionGroup):
-            detail = described(hold, error)
+            detail = described(context, error)
         elif attempt.error is error:
-            detail = without_secrets(hold, detail)
-        return cls(attrs.evolve(attempt, detail=detail), error, log_bug(hold, _HANDLER, error))
+            detail = without_secrets(context, detail)
+        return cls(attrs.evolve(attempt, detail=detail), error, log_bug(context, _HANDLER, error))
 
-    def exc_info(self, hold: Hold) -> BaseException | None:
+    def exc_info(self, context: HoldContext) -> BaseException | None:
         """Return the redacted error for a log record, or None if it is logged already."""
-        return None if self.is_logged else loggable(hold, self.error)
+        return None if self.is_logged else loggable(context, self.error)
 
 
-def run_kind(kind: Kind, hold: Hold) -> Awaitable[None]:
+def run_kind(kind: Kind, context: HoldContext) -> Awaitable[None]:
     """Run the handler of *kind*; see `run_app`. This is no coroutine, which saves one for each open resource."""
-    return run_app(hold, _HANDLER, kind.run, hold, at_release=AtRelease.CANCEL, is_handler=True)
+    return run_app(context, _HANDLER, start_run, kind, context, at_release=AtRelease.CANCEL, is_handler=True)
 
 
 async def run_app(
-    hold: Hold,
+    context: HoldContext,
     label: str,
     function: Callable[..., Any],
     *arguments: Any,
@@ -140,29 +142,29 @@ async def run_app(
         Releasing: The hold is being released, and the code was not called.
         Fenced: The hold has ended. If it is `NotCalled`, the code was not called.
     """
-    running = hold._calls
-    call = None if is_handler else Call(hold, label, timeout_s, at_release is AtRelease.CLEANUP, origin)
+    calls, closing = context.calls, context.closing
+    call = None if is_handler else Call(context, label, timeout_s, at_release is AtRelease.CLEANUP, origin)
     if at_release is not AtRelease.CLEANUP:
-        if not hold.valid:
-            raise NotCalled(f"resource {hold.resource.id!r} is no longer held under token {hold.token}")
-        if running.is_closing:
+        if not context.lease.valid:
+            raise NotCalled(f"resource {context.resource.id!r} is no longer held under token {context.token}")
+        if closing.has_begun:
             raise Releasing
     cancellations = _cancellations()
     previous = CURRENT_HOLD.get(), CURRENT_CALL.get()
-    CURRENT_HOLD.set(hold)
+    CURRENT_HOLD.set(context)
     CURRENT_CALL.set(call)
     if is_hook:
-        hold._call_begins()
+        context.lease.call_begins()
     # When a hook or another call that a release cancels is running, the handler waits for it. A sender doesn't count,
     # because it runs beside the handler and has its caller's timeout.
     if blocks_handler := call is not None and not call.is_cleanup and (is_hook or at_release is AtRelease.CANCEL):
-        running.hook_begins()
+        calls.hook_begins()
     is_cancelled = False
     try:
         # A handler has no `Call`, because it runs until it is cancelled.
         if call is None:
             return await function(*arguments)
-        with running.finishing(label, call.withdraw) if at_release is AtRelease.FINISH else nullcontext():
+        with closing.finishing(label, call.withdraw) if at_release is AtRelease.FINISH else nullcontext():
             async with call.limit:
                 call.started()
                 result = function(*arguments)
@@ -170,19 +172,19 @@ async def run_app(
     except NotCalled, Releasing:
         raise
     except BaseException as raised:
-        if not is_failure(hold, label, raised, cancellations):
+        if not is_failure(context, label, raised, cancellations):
             is_cancelled = True
             raise
         # When the hold has ended, Fenced is no failure. If it is still valid, the error concerns another hold, and
         # counts as a failure unless a handler has raised it.
-        if isinstance(raised, Fenced) and (is_handler or not hold.valid):
+        if isinstance(raised, Fenced) and (is_handler or not context.lease.valid):
             raise
         # A sender's HandlerError would mean that the data wasn't sent, but another task of its group may have sent it.
-        error = _ungrouped(hold, label, raised) if is_handler or blocks_handler else raised
+        error = _ungrouped(context, label, raised) if is_handler or blocks_handler else raised
         if call is None:
-            raise HandlerFailed.of(hold, error) from None
+            raise HandlerFailed.of(context, error) from None
         if isinstance(error, HandlerError):
-            redacted = redacted_in_place(hold, error)
+            redacted = redacted_in_place(context, error)
             attrs.evolve(FailedAttempt.of(redacted), in_app=True, in_hook=is_hook, arose=origin).attach(redacted)
             if redacted is raised:
                 raise
@@ -191,8 +193,8 @@ async def run_app(
             failure = AppFailed(f"{label} timed out after {timeout_s:g} s")
         else:
             if logs:
-                log_bug(hold, label, error)
-            failure = AppFailed(f"{label} failed: {described(hold, error)}{place_of(error, function)}")
+                log_bug(context, label, error)
+            failure = AppFailed(f"{label} failed: {described(context, error)}{place_of(error, function)}")
             failure.error = error
         attempt = FailedAttempt("", in_app=True, in_hook=is_hook, arose=origin, error=failure.error)
         raise attempt.attach(failure) from None
@@ -200,18 +202,18 @@ async def run_app(
         if call is not None:
             call.end()
         if is_hook:
-            hold._call_ends()
+            context.lease.call_ends()
         if blocks_handler:
-            running.hook_ends()
+            calls.hook_ends()
             if not is_cancelled:
-                restore_cancellations(hold, cancellations)
+                restore_cancellations(context, cancellations)
         # When the garbage collector closes this coroutine from another context, `ContextVar.reset` would fail.
-        if CURRENT_CALL.get() is call and CURRENT_HOLD.get() is hold:
+        if CURRENT_CALL.get() is call and CURRENT_HOLD.get() is context:
             CURRENT_HOLD.set(previous[0])
             CURRENT_CALL.set(previous[1])
 
 
-def is_failure(hold: Hold, label: str, error: BaseException, cancellations: int = 0) -> bool:
+def is_failure(context: HoldContext, label: str, error: BaseException, cancellations: int = 0) -> bool:
     """
     Return whether *error* is a failure of the application's code. If not, it must propagate.
 
@@ -222,12 +224,12 @@ def is_failure(hold: Hold, label: str, error: BaseException, cancellations: int 
         return _cancellations() <= cancellations
     if isinstance(error, SystemExit) and not vars(error).get("_is_logged"):
         vars(error)["_is_logged"] = True
-        fields = event("resource.exits", log_fields(hold))
+        fields = event("resource.exits", log_fields(context))
         logger.critical("%s raised SystemExit on the event loop, which ends the application", label, extra=fields)
     return isinstance(error, Exception)
 
 
-def restore_cancellations(hold: Hold, cancellations: int) -> None:
+def restore_cancellations(context: HoldContext, cancellations: int) -> None:
     """
     Lower the current task's count to *cancellations*, after the application's code has ended without being cancelled.
 
@@ -235,16 +237,16 @@ def restore_cancellations(hold: Hold, cancellations: int) -> None:
     fails would then cancel the task again.
     """
     task = asyncio.current_task()
-    while task is not None and task.cancelling() > cancellations and not hold._calls.is_closing:
+    while task is not None and task.cancelling() > cancellations and not context.closing.has_begun:
         task.uncancel()
 
 
-def _ungrouped(hold: Hold, label: str, error: BaseException) -> BaseException:
+def _ungrouped(context: HoldContext, label: str, error: BaseException) -> BaseException:
     """Return the application's `HandlerError` in the group *error*, redacted, or else *error*. Log bugs beside it."""
     if not isinstance(error, ExceptionGroup) or (raised := raised_by_app(error)) is None:
         return error
-    log_bug(hold, label, error)
-    return redacted_in_place(hold, raised)
+    log_bug(context, label, error)
+    return redacted_in_place(context, raised)
 
 
 def _cancellations() -> int:
@@ -255,16 +257,16 @@ def _cancellations() -> int:
 class Call:
     """The timers of one call of `run_app`, unless it calls a handler. Use it only on the event loop."""
 
-    __slots__ = ("_hold", "_origin", "_slow", "_timeout_s", "_unqueue", "is_cleanup", "is_over", "label", "limit")
+    __slots__ = ("_context", "_origin", "_slow", "_timeout_s", "_unqueue", "is_cleanup", "is_over", "label", "limit")
 
     def __init__(
-        self, hold: Hold, label: str, timeout_s: float | None, is_cleanup: bool, origin: Origin = Origin.APP
+        self, context: HoldContext, label: str, timeout_s: float | None, is_cleanup: bool, origin: Origin = Origin.APP
     ) -> None:
         self.label = label
         self.is_cleanup = is_cleanup
         self.is_over = False
         self.limit = asyncio.timeout(None)
-        self._hold = hold
+        self._context = context
         self._timeout_s = timeout_s
         self._origin = origin
         self._slow: asyncio.TimerHandle | None = None
@@ -293,11 +295,11 @@ class Call:
 
     def outlives_timeout(self) -> None:
         """Report that the call has timed out, but that its thread cannot be stopped."""
-        hold, text = self._hold, f"{self.label} timed out; waiting for its thread to return"
-        fields = event("resource.retrying", log_fields(hold))
+        context, text = self._context, f"{self.label} timed out; waiting for its thread to return"
+        fields = event("resource.retrying", log_fields(context))
         logger.warning("retrying: %s", text, extra=fields)
-        hold._failed(FailedAttempt(text, in_app=True))
-        hold.retrying(text)
+        context.attempts.failed(FailedAttempt(text, in_app=True))
+        context.status.retrying(text)
 
     def withdraw(self) -> None:
         if self._unqueue is not None:
@@ -306,15 +308,15 @@ class Call:
     def end(self) -> None:
         self.is_over, self._unqueue = True, None
         self._stop_slow()
-        self._hold._waiting(self, "")
+        self._context.status.waiting(self, "")
 
     def _show_slow(self) -> None:
-        self._hold._waiting(self, f"{self.label} has been running for more than {SLOW_CALL_S:g} s")
+        self._context.status.waiting(self, f"{self.label} has been running for more than {SLOW_CALL_S:g} s")
         # A call with a timeout may take that long, and then fails by itself.
         if self._timeout_s is None:
             hung = FailedAttempt("", arose=self._origin, scope=Scope.STARTUP)
             self._slow = asyncio.get_running_loop().call_later(
-                HANG_S - SLOW_CALL_S, self._hold._attempts.record_failure, hung, HANG_S
+                HANG_S - SLOW_CALL_S, self._context.attempts.record_failure, hung, HANG_S
             )
 
     def _stop_slow(self) -> None:
@@ -328,15 +330,15 @@ class Run:
     One run of a handler.
 
     Attributes:
-        hold: Its hold, or None once the handler has exited.
+        context: Its context, or None once the handler has exited.
         ports: Its `guard_ports`.
         fields: Identify it in log records.
     """
 
-    __slots__ = ("fields", "hold", "ports")
+    __slots__ = ("context", "fields", "ports")
 
-    def __init__(self, hold: Hold, ports: frozenset[int], fields: Mapping[str, object]) -> None:
-        self.hold: Hold | None = hold
+    def __init__(self, context: HoldContext, ports: frozenset[int], fields: Mapping[str, object]) -> None:
+        self.context: HoldContext | None = context
         self.ports = ports
         self.fields = fields
 
@@ -344,7 +346,7 @@ class Run:
 CURRENT_RUN: contextvars.ContextVar[Run | None] = contextvars.ContextVar("pydrm_run", default=None)
 
 # Unlike `CURRENT_RUN`, this is set for every kind, and includes the hooks before and after a run.
-CURRENT_HOLD: contextvars.ContextVar[Hold | None] = contextvars.ContextVar("pydrm_hold", default=None)
+CURRENT_HOLD: contextvars.ContextVar[HoldContext | None] = contextvars.ContextVar("pydrm_hold", default=None)
 
 CURRENT_CALL: contextvars.ContextVar[Call | None] = contextvars.ContextVar("pydrm_call", default=None)
 
@@ -356,5 +358,5 @@ def log_context() -> dict[str, Any]:
     Use it to label your own log records and spans. It works in handlers, callbacks, hooks and sources, and in the tasks
     and threads that inherit their context variables.
     """
-    hold = CURRENT_HOLD.get()
-    return {} if hold is None else log_fields(hold)
+    context = CURRENT_HOLD.get()
+    return {} if context is None else log_fields(context)

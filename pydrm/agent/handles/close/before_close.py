@@ -16,8 +16,9 @@ from typing import Any
 from pydrm.agent.handles.app_code.bugs import log_bug
 from pydrm.agent.handles.app_code.run import AtRelease, run_app
 from pydrm.agent.handles.close.steps import HOOK_SHOWN_S
-from pydrm.agent.handles.interface.hold import Hold, log_fields
-from pydrm.agent.handles.work.running_work import Releasing
+from pydrm.agent.handles.interface.context import HoldContext
+from pydrm.agent.handles.parts.lease import log_fields
+from pydrm.agent.handles.work.closing import Releasing
 from pydrm.errors import ConfigurationError, Fenced, HandlerError
 from pydrm.system.log import event, get_logger
 
@@ -31,11 +32,11 @@ class BeforeClose:
 
     def __init__(
         self,
-        hold: Hold,
+        context: HoldContext,
         function: Callable[[], Awaitable[object]],
         spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
     ) -> None:
-        self._hold = hold
+        self._context = context
         self._is_over = False
         self._task = spawn(self._call(function))
 
@@ -47,14 +48,14 @@ class BeforeClose:
         """Wait for the function, and cancel it at *deadline*. Pass a detail to *show* if it is slow."""
         if self._is_over:
             return
-        timeout_s = deadline - self._hold._clock.now()
+        timeout_s = deadline - self._context.clock.now()
         await asyncio.wait([self._task], timeout=min(timeout_s, HOOK_SHOWN_S))
         if self.is_running and not self._is_over and timeout_s > HOOK_SHOWN_S:
             show(f"waiting for {BEFORE_CLOSE} to finish")
-            await asyncio.wait([self._task], timeout=deadline - self._hold._clock.now())
+            await asyncio.wait([self._task], timeout=deadline - self._context.clock.now())
         if self.cancel():
             text = "work is still running after %.3g s, so %s is cancelled; see close_timeout and drain_timeout"
-            logger.warning(text, timeout_s, BEFORE_CLOSE, extra=event("callback.overdue", log_fields(self._hold)))
+            logger.warning(text, timeout_s, BEFORE_CLOSE, extra=event("callback.overdue", log_fields(self._context)))
 
     def cancel(self) -> bool:
         """End the wait, and return whether this call has cancelled the function. Idempotent."""
@@ -62,20 +63,20 @@ class BeforeClose:
         return not was_over and self._task.cancel()
 
     async def _call(self, function: Callable[[], Awaitable[object]]) -> None:
-        hold = self._hold
+        context = self._context
         try:
-            await run_app(hold, BEFORE_CLOSE, await_result, function, at_release=AtRelease.CANCEL)
+            await run_app(context, BEFORE_CLOSE, await_result, function, at_release=AtRelease.CANCEL)
         except Fenced, Releasing:
             pass
         except HandlerError as error:
             # `run_app` only logs bugs. A network error may have cut work short, too.
             logger.warning(
-                "closing without %s: %s", BEFORE_CLOSE, error, extra=event("callback.failed", log_fields(hold))
+                "closing without %s: %s", BEFORE_CLOSE, error, extra=event("callback.failed", log_fields(context))
             )
         except asyncio.CancelledError, GeneratorExit, KeyboardInterrupt, SystemExit:
             raise
         except BaseException as error:  # noqa: BLE001 (the top of a task; asyncio would log it with its secrets)
-            log_bug(hold, BEFORE_CLOSE, error)
+            log_bug(context, BEFORE_CLOSE, error)
 
 
 async def await_result(function: Callable[[], Awaitable[object]]) -> None:

@@ -17,8 +17,9 @@ from typing import Any
 
 from pydrm.agent.handles.app_code.run import CURRENT_HOLD, CURRENT_RUN, SLOW_CALL_S, AtRelease, Run, run_app
 from pydrm.agent.handles.close.before_close import BeforeClose
-from pydrm.agent.handles.interface.hold import Hold, log_fields
-from pydrm.agent.handles.work.running_work import Releasing
+from pydrm.agent.handles.interface.context import HoldContext
+from pydrm.agent.handles.parts.lease import log_fields
+from pydrm.agent.handles.work.closing import Releasing
 from pydrm.errors import Fenced, HandlerError
 from pydrm.system.log import event, get_logger
 from pydrm.system.tasks import create_lazy_task
@@ -46,11 +47,11 @@ class RunTasks:
         before_close: The call of that function, once it has begun.
     """
 
-    def __init__(self, hold: Hold, run: Run | None) -> None:
+    def __init__(self, context: HoldContext, run: Run | None) -> None:
         self.run = run
         self.why = ""
         self.before_close: BeforeClose | None = None
-        self._hold = hold
+        self._context = context
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._replacing: asyncio.Task[None] | None = None
         self._watching: asyncio.Task[None] | None = None
@@ -58,10 +59,10 @@ class RunTasks:
 
     def spawn[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run *work* in a task that `join` ends, with the context variables that identify the run."""
-        context = contextvars.copy_context()
-        context.run(CURRENT_HOLD.set, self._hold)
-        context.run(CURRENT_RUN.set, self.run)
-        task = create_lazy_task(work, name=f"pydrm {self._hold.resource.id} call", context=context)
+        variables = contextvars.copy_context()
+        variables.run(CURRENT_HOLD.set, self._context)
+        variables.run(CURRENT_RUN.set, self.run)
+        task = create_lazy_task(work, name=f"pydrm {self._context.resource.id} call", context=variables)
         self._tasks[task] = None
         task.add_done_callback(self._tasks.pop)
         return task
@@ -83,11 +84,11 @@ class RunTasks:
         if self._replacing is not None:
             self._replacing.cancel()
         # Without senders, the only work to wait for would be a call that has hung.
-        self._replacing = self.spawn(restart(self._hold.sends))
+        self._replacing = self.spawn(restart(self._context.connection.sends))
 
     def begin_close(self, function: Callable[[], Awaitable[object]]) -> BeforeClose:
         """Start the *function* of `Hold.before_close`, unless this run has called one already."""
-        self.before_close = self.before_close or BeforeClose(self._hold, function, self.spawn)
+        self.before_close = self.before_close or BeforeClose(self._context, function, self.spawn)
         return self.before_close
 
     def end(self) -> bool:
@@ -108,62 +109,68 @@ class RunTasks:
             raise cancelled
 
     async def _replace(self, is_open: bool, restart: Restart) -> None:
-        hold, running = self._hold, self._hold._calls
-        if running.feed.HAS_QUEUE and hold.reconnects:
-            hold.reconnect(self.why)  # a built-in connection applies rule 1 itself, as it does for `max_age`
+        context, inbox, closing = self._context, self._context.inbox, self._context.closing
+        if inbox.feed.HAS_QUEUE and context.connection.reconnects:
+            # A built-in connection applies rule 1 itself, as it does for `max_age`.
+            context.connection.reconnect(self.why)
             return
-        if is_open and hold.reconnects:
-            with running.deferring_sends():
-                await running.wait_for_senders()
+        if is_open and context.connection.reconnects:
+            with closing.deferring_sends():
+                await closing.wait_for_senders()
                 if await self._call_reconnector():
                     return
-        await hold._attempts.early.wait_for_spacing()
+        await context.attempts.early.wait_for_spacing()
         # A restart would drop the queued messages, and one that is being retried.
-        while not await running.feed.catch_up():
+        while not await inbox.feed.catch_up():
             pass
         await restart(True)
 
     async def _call_reconnector(self) -> bool:
         """Call the reconnector until all requests are served. Return False if the handler must be restarted."""
-        hold = self._hold
-        while self._is_wanted and hold.reconnects:
+        context = self._context
+        while self._is_wanted and context.connection.reconnects:
             self._is_wanted = False
             try:
                 await run_app(
-                    hold, "on_reconnect", hold.reconnect, self.why, timeout_s=SLOW_CALL_S, at_release=AtRelease.CANCEL
+                    context,
+                    "on_reconnect",
+                    context.connection.reconnect,
+                    self.why,
+                    timeout_s=SLOW_CALL_S,
+                    at_release=AtRelease.CANCEL,
                 )
             except Fenced, Releasing:
                 return True
             except HandlerError as error:
                 self._warn("callback.failed", "restarting the handler, because its reconnector failed: %s", error)
                 return False
-            if hold.sends and not self._is_wanted:
-                await hold._calls.clock.sleep(EXIT_S)
+            if context.connection.sends and not self._is_wanted:
+                await context.clock.sleep(EXIT_S)
         return not self._is_wanted
 
     async def _watch(self, restart: Restart) -> None:
-        running = self._hold._calls
+        calls, inbox = self._context.calls, self._context.inbox
         if not await self._until_hung():
             return
-        if running.feed.HAS_QUEUE and running.feed.replay.loses and running.is_running:
-            running.fail_callback()
-            await running.clock.sleep(running.patience_s)
+        if inbox.feed.HAS_QUEUE and inbox.feed.replay.loses and calls.is_running:
+            calls.fail_callback()
+            await calls.clock.sleep(calls.patience_s)
             if not await self._until_hung():
                 return
-        self._warn("callback.overdue", "restarting the handler, because a call has hung for %g s", running.patience_s)
+        self._warn("callback.overdue", "restarting the handler, because a call has hung for %g s", calls.patience_s)
         self.restart_now(restart)
 
     async def _until_hung(self) -> bool:
         """Wait until an async call has hung. Return False once the `reconnect` is served, or the handler is closing."""
-        running, early = self._hold._calls, self._hold._attempts.early
-        while not running.is_closing and (early.is_wanted or running.feed.HAS_QUEUE):
-            began_at = running.async_call_began_at
-            left_s = running.patience_s - (0.0 if began_at is None else running.clock.now() - began_at)
+        calls, early = self._context.calls, self._context.attempts.early
+        while not self._context.closing.has_begun and (early.is_wanted or self._context.inbox.feed.HAS_QUEUE):
+            began_at = calls.async_call_began_at
+            left_s = calls.patience_s - (0.0 if began_at is None else calls.clock.now() - began_at)
             if began_at is not None and left_s <= _SOON_S:
                 return True
-            await running.clock.sleep(left_s)
+            await calls.clock.sleep(left_s)
         return False
 
     def _warn(self, name: str, text: str, argument: object) -> None:
-        hold = self._hold
-        logger.warning(text, argument, extra=event(name, log_fields(hold)))
+        context = self._context
+        logger.warning(text, argument, extra=event(name, log_fields(context)))

@@ -19,7 +19,8 @@ from math import inf
 
 import attrs
 
-from pydrm.agent.handles.interface.hold import Hold, log_fields
+from pydrm.agent.handles.interface.context import HoldContext
+from pydrm.agent.handles.parts.lease import log_fields
 from pydrm.agent.reconcile import Ending
 from pydrm.system.log import event, get_logger
 
@@ -91,99 +92,101 @@ class Deadlines:
         return min(ends_at, self.work_at)
 
 
-async def finish_work(hold: Hold, deadlines: Deadlines, ending: Ending, show: Callable[[str], None]) -> float:
+async def finish_work(context: HoldContext, deadlines: Deadlines, ending: Ending, show: Callable[[str], None]) -> float:
     """
     Take steps 2 to 5, and return the seconds that are left for step 6. Call *show* with a detail if a hook is slow.
 
     Unless the *ending* is `DISCARD`, the queued messages that might be lost are delivered.
     """
-    running, clock = hold._calls, hold._clock
-    if ending is not Ending.DISCARD and not running.is_closing:
-        await _work_off(hold, deadlines, ending)
+    closing, clock = context.closing, context.clock
+    if ending is not Ending.DISCARD and not closing.has_begun:
+        await _work_off(context, deadlines, ending)
 
     now = clock.now()
     queue_s = max(deadlines.queue_at(now, ending) - now, 0.0)
-    running.close()
+    closing.begin()
     if ending is Ending.OVERLAP:
-        await running.feed.wait_for_pause(now + queue_s)
+        await context.inbox.feed.wait_for_pause(now + queue_s)
     if ending is not Ending.DISCARD:
-        running.drain(now + queue_s, overlaps=ending is Ending.OVERLAP)
+        closing.drain(now + queue_s, overlaps=ending is Ending.OVERLAP)
 
-    await _finish_hooks(hold, deadlines, show)
-    running.stop_messages()
-    return await _finish_callbacks(hold, deadlines, queue_s)
+    await _finish_hooks(context, deadlines, show)
+    closing.stop_messages()
+    return await _finish_callbacks(context, deadlines, queue_s)
 
 
-async def _work_off(hold: Hold, deadlines: Deadlines, ending: Ending) -> None:
+async def _work_off(context: HoldContext, deadlines: Deadlines, ending: Ending) -> None:
     """Take step 2. A feed is behind if its unsaved messages take longer than step 4 would give them."""
-    running, clock = hold._calls, hold._clock
+    calls, inbox, closing = context.calls, context.inbox, context.closing
+    clock = context.clock
     # A close ends the retries, and with them the queue. So they get their turn now, also before an overlap ends.
-    is_blocked = (running.is_retrying or running.buffer.waiting > 0) and bool(running.unsaved)
+    is_blocked = (inbox.is_retrying or inbox.buffer.waiting > 0) and bool(closing.unsaved)
     needs_time = ending is Ending.HANDOFF or is_blocked
     if not needs_time or clock.now() >= deadlines.backlog_at:
         return
-    if running.is_retrying and is_blocked:
-        hold._attempts.early.request()
-    if running.has_hung:
+    if inbox.is_retrying and is_blocked:
+        context.attempts.early.request()
+    if calls.has_hung:
         return
 
     def is_done() -> bool:
-        left = running.unsaved
+        left = closing.unsaved
         return not left or left.start >= waiting.stop
 
     backlog_max = inf
     loop = asyncio.get_running_loop()
     ends_at = loop.time() + deadlines.backlog_at - clock.now()
-    with running.working_off():
-        while running.unsaved and (left_s := ends_at - loop.time()) > 0:
-            running.feed.read_ahead()
-            waiting = running.unsaved
-            if running.buffer.is_failing:
+    with closing.working_off():
+        while closing.unsaved and (left_s := ends_at - loop.time()) > 0:
+            inbox.feed.read_ahead()
+            waiting = closing.unsaved
+            if inbox.buffer.is_failing:
                 # Its backlog grows however fast the callback is, and the outage may still end.
                 backlog_max = inf
             elif backlog_max == inf:
                 backlog_max = len(waiting)
             elif len(waiting) > backlog_max:
                 return  # the callback is too slow, so waiting would only lose more
-            if await running.until(is_done, min(deadlines.queue_s, left_s)):
+            if await calls.until(is_done, min(deadlines.queue_s, left_s)):
                 return
 
 
-async def _finish_hooks(hold: Hold, deadlines: Deadlines, show: Callable[[str], None]) -> None:
+async def _finish_hooks(context: HoldContext, deadlines: Deadlines, show: Callable[[str], None]) -> None:
     """Take step 3, in two parts so that only a long wait is shown."""
-    running, clock = hold._calls, hold._clock
-    if await running.wait_for_hook(min(deadlines.work_at - clock.now(), HOOK_SHOWN_S)):
+    closing, clock = context.closing, context.clock
+    if await closing.wait_for_hook(min(deadlines.work_at - clock.now(), HOOK_SHOWN_S)):
         return
-    show(f"waiting for {running.label} to finish")
-    if not await running.wait_for_hook(deadlines.work_at - clock.now()):
-        _warn_overdue(hold, f"{running.label} did not finish within drain_timeout and is cancelled")
+    show(f"waiting for {closing.label} to finish")
+    if not await closing.wait_for_hook(deadlines.work_at - clock.now()):
+        _warn_overdue(context, f"{closing.label} did not finish within drain_timeout and is cancelled")
 
 
-async def _finish_callbacks(hold: Hold, deadlines: Deadlines, queue_s: float) -> float:
+async def _finish_callbacks(context: HoldContext, deadlines: Deadlines, queue_s: float) -> float:
     """Wait for the end of step 4, which takes at most *queue_s*, and take step 5. Return the seconds for step 6."""
-    running, clock = hold._calls, hold._clock
-    if not running.is_calling and not running.has_more:
+    calls, inbox, closing = context.calls, context.inbox, context.closing
+    clock = context.clock
+    if not closing.is_calling and not closing.has_more:
         return deadlines.close_s
 
     # The running callback has returned once the queue's next one begins. A poll has no queue, and all callbacks for its
     # response share the timeout.
     began_at = clock.now()
-    has_queue = running.feed.HAS_QUEUE or running.buffer.waiting > 0
-    has_returned = await running.until(
-        lambda: not running.is_calling or (has_queue and running.callback_began_at > began_at),
-        max(deadlines.callback_s, queue_s) if running.has_more else deadlines.callback_s,
+    has_queue = inbox.feed.HAS_QUEUE or inbox.buffer.waiting > 0
+    has_returned = await calls.until(
+        lambda: not closing.is_calling or (has_queue and calls.callback_began_at > began_at),
+        max(deadlines.callback_s, queue_s) if closing.has_more else deadlines.callback_s,
     )
     left_s = deadlines.close_s - min(clock.now() - began_at, deadlines.callback_s)
 
     # The queue's last callback gets as long as the first, from its own start.
     if has_returned:
-        await running.until(lambda: not running.has_more, queue_s)
-        last_at = running.callback_began_at + deadlines.callback_s
-        has_returned = await running.until(lambda: not running.is_running, last_at - clock.now())
+        await calls.until(lambda: not closing.has_more, queue_s)
+        last_at = calls.callback_began_at + deadlines.callback_s
+        has_returned = await calls.until(lambda: not calls.is_running, last_at - clock.now())
     if not has_returned:
-        _warn_overdue(hold, "a callback did not finish within close_timeout and is cancelled")
+        _warn_overdue(context, "a callback did not finish within close_timeout and is cancelled")
     return left_s
 
 
-def _warn_overdue(hold: Hold, text: str) -> None:
-    logger.warning("%s", text, extra=event("callback.overdue", log_fields(hold)))
+def _warn_overdue(context: HoldContext, text: str) -> None:
+    logger.warning("%s", text, extra=event("callback.overdue", log_fields(context)))

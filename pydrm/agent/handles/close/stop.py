@@ -8,7 +8,8 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from pydrm.agent.handles.interface.hold import Hold, log_fields
+from pydrm.agent.handles.interface.context import HoldContext
+from pydrm.agent.handles.parts.lease import log_fields
 from pydrm.system.log import event, get_logger
 
 logger = get_logger(__name__)
@@ -23,9 +24,9 @@ class Stop:
         has_begun: Whether the handler has been cancelled.
     """
 
-    def __init__(self, hold: Hold, task: asyncio.Task[Any], on_begin: Callable[[], None]) -> None:
+    def __init__(self, context: HoldContext, task: asyncio.Task[Any], on_begin: Callable[[], None]) -> None:
         self.has_begun = False
-        self._hold = hold
+        self._context = context
         self._task = task
         self._on_begin = on_begin
         self._cancellations = self._earlier_cancellations = 0
@@ -42,7 +43,7 @@ class Stop:
             self.has_begun, self._earlier_cancellations = True, self._task.cancelling()
             self._on_begin()
             self._cancel()
-            self._hold._calls.feed.stop(callback_s)
+            self._context.inbox.feed.stop(callback_s)
             self._overdue = asyncio.get_running_loop().call_later(timeout_s, self._force_close, timeout_s)
 
     def end(self) -> bool:
@@ -55,9 +56,9 @@ class Stop:
         return self._task.cancelling() > self._earlier_cancellations
 
     def _force_close(self, timeout_s: float) -> None:
-        warn_of_overdue_close(timeout_s, log_fields(self._hold))
-        self._hold._cut()
-        self._hold._calls.feed.close()
+        warn_of_overdue_close(timeout_s, log_fields(self._context))
+        self._context.disconnect()
+        self._context.inbox.feed.close()
         self._cancel()
 
     def _cancel(self) -> None:

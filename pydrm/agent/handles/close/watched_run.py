@@ -15,8 +15,9 @@ from pydrm.agent.handles.app_code import guard_ports
 from pydrm.agent.handles.app_code.run import CURRENT_RUN, HandlerFailed, Run, run_kind
 from pydrm.agent.handles.close.steps import QUEUE_PART
 from pydrm.agent.handles.close.stop import Stop
-from pydrm.agent.handles.interface.hold import Hold, log_fields
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.agent.handles.interface.kind import Kind, guarded_ports
+from pydrm.agent.handles.parts.lease import log_fields
 from pydrm.agent.handles.status.handle_status import HandleServices
 from pydrm.system.log import event, get_logger
 from pydrm.text.doc_pages import see
@@ -31,11 +32,13 @@ class ClosedEarly(Exception):
 class WatchedRun:
     """One run of a handler. Create it in the task that runs it, while the handle is registered in the fence."""
 
-    def __init__(self, kind: Kind, hold: Hold, services: HandleServices, close_timeout_s: float, stop: Stop) -> None:
+    def __init__(
+        self, kind: Kind, context: HoldContext, services: HandleServices, close_timeout_s: float, stop: Stop
+    ) -> None:
         self._stop = stop
         self._kind = kind
-        self._hold = hold
-        self.current = self._run = Run(hold, guarded_ports(kind), log_fields(hold))
+        self._context = context
+        self.current = self._run = Run(context, guarded_ports(kind), log_fields(context))
         self._fence = services.fence
         self._clock = services.clock
         self._early_close = services.early_close
@@ -53,7 +56,7 @@ class WatchedRun:
             if not self._closes_early:
                 raise
             if isinstance(error, Exception):
-                logged = HandlerFailed.of(self._hold, error).exc_info(self._hold)
+                logged = HandlerFailed.of(self._context, error).exc_info(self._context)
                 logger.warning("close failed", exc_info=logged, extra=event("handler.close_failed", self._run.fields))
         finally:
             is_cancelled = self._closes_early and self._stop.end()
@@ -61,15 +64,15 @@ class WatchedRun:
             del self._stop
         if not self._closes_early:
             return
-        if not self._hold.valid:
+        if not self._context.lease.valid:
             # By the end of the margin, the watchdog has either exited or seen the lease restored.
             await self._leftovers.until_gone(self._run, self._early_close.lease.margin_s)
         raise asyncio.CancelledError if is_cancelled else ClosedEarly
 
     def ready(self) -> None:
         """Record that the handler is ready. If `guard_ports` has found no socket, it counts as unguarded (rule 4)."""
-        token = self._hold.token
-        if self._run.hold is None or not self._run.ports or self._lacks_socket or self._fence.has_socket(token):
+        token = self._context.token
+        if self._run.context is None or not self._run.ports or self._lacks_socket or self._fence.has_socket(token):
             return
         self._lacks_socket = True
         logger.warning(
@@ -80,39 +83,39 @@ class WatchedRun:
             extra=event("resource.unguarded", self._run.fields),
         )
         if self._fence.is_guarded(token):
-            self._fence.opened(token, self._hold.incarnation, guarded=False)
+            self._fence.opened(token, self._context.lease.incarnation, guarded=False)
             self._early_close.add(token, self._cancel_early)
 
     def released(self) -> None:
         """Start timing the handler's graceful close, because the resource is being released."""
-        self._early_close.discard(self._hold.token)
-        if not self._fence.is_guarded(self._hold.token):
+        self._early_close.discard(self._context.token)
+        if not self._fence.is_guarded(self._context.token):
             self._released_at = self._clock.now()
 
     async def _run_handler(self) -> None:
-        hold = self._hold
+        context = self._context
         run = self._run
         if run.ports:
             guard_ports.install()
-        if not self._fence.is_guarded(hold.token):
-            self._early_close.add(hold.token, self._cancel_early)
+        if not self._fence.is_guarded(context.token):
+            self._early_close.add(context.token, self._cancel_early)
         CURRENT_RUN.set(run)
         try:
-            await run_kind(self._kind, hold)
+            await run_kind(self._kind, context)
         finally:
             CURRENT_RUN.set(None)
-            run.hold = None
-            self._early_close.discard(hold.token)
+            run.context = None
+            self._early_close.discard(context.token)
             if self._closes_early:
                 self._stop.end()
             self._leftovers.ended(run)
             if self._released_at is not None:
                 took_s = self._clock.now() - self._released_at
-                exits = self._fence.needs_exit(hold.token)
-                self._early_close.record_close(hold.resource.kind, took_s, run.fields, exits=exits)
+                exits = self._fence.needs_exit(context.token)
+                self._early_close.record_close(context.resource.kind, took_s, run.fields, exits=exits)
 
     def _cancel_early(self) -> None:
-        if not self._hold.valid:
+        if not self._context.lease.valid:
             return  # it is being force-closed
         self._closes_early = True
         lease = self._early_close.lease

@@ -5,19 +5,22 @@ A replicated definition contains no function, only the kind's name. Each node lo
 own app has registered.
 """
 
-from collections.abc import Callable, Collection, Iterator
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Collection, Iterator
 from typing import Any, NamedTuple, Protocol
 
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.parts.position import CheckpointRules
 from pydrm.agent.handles.work.feed import NO_FEED, Feed
 from pydrm.agent.reports.truncation import message_of
 from pydrm.core.state.records.resource import KIND_BYTES_MAX, Resource
 from pydrm.errors import ConfigurationError, Elsewhere
 
 
-class Kind(Protocol):
+class AppKind(Protocol):
     """
-    The implementation of one type of resource. A single instance serves all resources of that type.
+    The implementation of one type of resource, as an application writes it. One instance serves all its resources.
 
     It may also have these members, which `optional` calls:
 
@@ -49,11 +52,36 @@ class Kind(Protocol):
         """
 
 
+class InternalKind(ABC):
+    """A kind of pydrm's own. The rules of `AppKind` apply, but `run` gets the context instead of the `Hold`."""
+
+    __slots__ = ()
+
+    @property
+    def checkpoint_rules(self) -> CheckpointRules | None:
+        """None unless the kind keeps its own record in the checkpoint."""
+        return None
+
+    @abstractmethod
+    def validate(self, resource: Resource) -> None: ...
+
+    @abstractmethod
+    async def run(self, context: HoldContext) -> None: ...
+
+
+type Kind = AppKind | InternalKind
+
+
+def start_run(kind: Kind, context: HoldContext) -> Awaitable[None]:
+    """Call the `run` of *kind* with what it may use. This is no coroutine, which saves one for each open resource."""
+    return kind.run(context) if isinstance(kind, InternalKind) else kind.run(context.hold)
+
+
 class HandlerOptions(NamedTuple):
     """
     The node's settings that a handler overrides, each None if it doesn't.
 
-    They aren't attributes of the kind, because an application's `Kind` may have a `close_timeout` of its own.
+    They aren't attributes of the kind, because an application's kind may have a `close_timeout` of its own.
     """
 
     on_unfenced: str | None = None
@@ -97,10 +125,10 @@ class Kinds:
     def __init__(
         self,
         find: Callable[[str], Kind | None] = lambda name: None,
-        new_feed: Callable[[Hold, Any], Feed] = lambda hold, handle: NO_FEED,
+        new_feed: Callable[[HoldContext, Any], Feed] = lambda context, handle: NO_FEED,
     ) -> None:
         # Raises Temporary if the resource must not get the credentials that it names.
-        self.check_use: Callable[[Hold], None] = lambda hold: None
+        self.check_use: Callable[[HoldContext], None] = lambda context: None
         self._new_feed = new_feed
         self._kinds: dict[str, Kind] = {}
         self._offered: dict[str, Callable[[], Kind]] = {}
@@ -125,9 +153,9 @@ class Kinds:
         """Return whether the kind *name* is not built in."""
         return name in self._custom
 
-    def new_feed(self, hold: Hold, handle: object) -> Feed:
+    def new_feed(self, context: HoldContext, handle: object) -> Feed:
         """Return a `Delivery` for one run of a handler, or None if its kind is built in."""
-        return self._new_feed(hold, handle) if self.is_custom(hold.resource.kind) else NO_FEED
+        return self._new_feed(context, handle) if self.is_custom(context.resource.kind) else NO_FEED
 
     def options(self, name: str) -> HandlerOptions:
         """Return the options with which the kind *name* was registered."""
@@ -217,13 +245,13 @@ class Kinds:
         return iter(sorted({*self._kinds, *self._offered}))
 
 
-class _Unusable:
+class _Unusable(InternalKind):
     def __init__(self, why: str) -> None:
         self._why = why
 
     def validate(self, resource: Resource) -> None:
         """Accept any resource, since the fields of an unknown kind can't be checked."""
 
-    async def run(self, hold: Hold) -> None:
+    async def run(self, context: HoldContext) -> None:
         # During a rolling deploy, another node may already have the kind.
         raise Elsewhere(self._why)

@@ -8,8 +8,8 @@ import attrs
 
 from pydrm.agent.events.publishing import Publication
 from pydrm.agent.events.publishing import event_id as derived_id
-from pydrm.agent.handles.interface.hold import Hold
-from pydrm.agent.handles.work.running_work import lost_sends
+from pydrm.agent.handles.interface.hold import Hold, context_of
+from pydrm.agent.handles.parts.connection import lost_sends
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import HandlerError, Permanent, Temporary
 from pydrm.text.payloads import encode_message, encode_payload
@@ -93,10 +93,10 @@ class Message:
         reconnects instead of retrying the callback, and a feed with a checkpoint gets the message again. A live feed
         drops the message, and delivers the rest of its queue before it reconnects.
         """
-        running = self.hold._calls
+        inbox = context_of(self.hold).inbox
         # A buffered message may have outlived its connection, and a reply could mean something else on the next one.
-        current: tuple[object, ...] = (None, running.feed)
-        if running.buffer.waiting and self._connection not in current:
+        current: tuple[object, ...] = (None, inbox.feed)
+        if inbox.buffer.waiting and self._connection not in current:
             error = Temporary("the connection on which the message arrived is closed")
             if (lost := lost_sends.get()) is not None:
                 lost.append((self.token, error))
@@ -148,7 +148,7 @@ class Message:
         Pass an *event_id* to publish the event only once. Without one, a callback that fails after this call publishes
         the event twice: in its first attempt, and once for all its retries, which share a generated id.
         """
-        if event_id is None and (repeat := self.hold._calls.repeat) is not None:
+        if event_id is None and (repeat := context_of(self.hold).calls.repeat) is not None:
             body, _ = encode_payload(payload, content_type)
             equal = derived_id(repeat.key.hex(), str(topic), str(getattr(to, "id", to)), body)
             repeat.published[equal] += 1
@@ -161,6 +161,11 @@ class Message:
         if self._connection is None:
             raise Permanent(f"a resource of kind {self.resource.kind!r} has no connection of its own")
         return self._connection
+
+
+def connection_of(message: Message) -> MessageConnection | None:
+    """Return the connection on which *message* arrived, if its kind has one."""
+    return message._connection
 
 
 _set_data, _set_hold, _set_connection = (vars(Message)[name].__set__ for name in ("data", "hold", "_connection"))

@@ -9,18 +9,17 @@ that is set is also checked before any handler runs, because a custom kind may r
 
 import os
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from weakref import WeakKeyDictionary
+from typing import TYPE_CHECKING
 
 import msgspec
 
-from pydrm.agent.handles.interface.hold import Hold
-from pydrm.agent.handles.interface.kind import Kind, guarded_ports, is_guarded
 from pydrm.core.state.records.resource import Json, Resource
-from pydrm.errors import Temporary
 from pydrm.system.private_files import private_problem
-from pydrm.system.threads import to_thread
+
+if TYPE_CHECKING:
+    from pydrm.agent.handles.interface.context import HoldContext
 
 # Secrets are read from environment variables or from files.
 SECRET_SOURCES: tuple[str, ...] = ("env", "file")
@@ -95,52 +94,13 @@ _UNSET = SecretPolicy()
 # For the holds that a test has made without a node.
 _UNLIMITED = SecretPolicy(("",), (Path("/"),))
 
-# A context variable would not reach tasks that the handler didn't start, such as a webhook's test. It would also be
-# inherited by another manager that a callback starts.
-_policies: WeakKeyDictionary[Hold, SecretPolicy] = WeakKeyDictionary()
+
+def policy_of(context: "HoldContext | None") -> SecretPolicy:
+    """Return the policy of the node that runs the handler of *context*. May be called on any thread."""
+    return _UNSET if context is None else context.services.secret_policy or _UNLIMITED
 
 
-def policy_of(hold: Hold | None) -> SecretPolicy:
-    """Return the policy of the node that runs the handler of *hold*. May be called on any thread."""
-    return _UNSET if hold is None else _policies.get(hold, _UNLIMITED)
-
-
-def apply_policy(hold: Hold, policy: SecretPolicy) -> None:
-    """Make *policy* the result of `policy_of`."""
-    _policies[hold] = policy
-
-
-class Guarded:
-    """
-    Wraps a kind so that it only runs if the policy allows all variables and files that the resource references.
-
-    Args:
-        check_use: Raises Temporary if the resource must not get the credentials that it names.
-    """
-
-    def __init__(self, kind: Kind, readable: SecretPolicy, check_use: Callable[[Hold], None]) -> None:
-        self._check_use = check_use
-        self._kind = kind
-        self._readable = readable
-        self.only_guarded_sockets = is_guarded(kind)
-        self.guard_ports = guarded_ports(kind)
-
-    def validate(self, resource: Resource) -> None:
-        self._kind.validate(resource)
-
-    async def run(self, hold: Hold) -> None:
-        self._check_use(hold)
-        problem = ""
-        if self._readable.is_limited and _refers(hold.resource):
-            # Use a thread, because the directory may be on a network file system.
-            problem = await to_thread(self._readable.problem, hold.resource)
-        if problem:
-            # Temporary, because another node may have other limits.
-            raise Temporary(f"{problem} on node {hold.node!r}")
-        await self._kind.run(hold)
-
-
-def _refers(resource: Resource) -> bool:
+def has_references(resource: Resource) -> bool:
     """Return whether *resource* references any secret. Most don't, which saves a 1 ms hop to a thread."""
     return any(True for _ in _references(dict(resource.fields)))
 

@@ -1,15 +1,15 @@
 """
-`Attempts`: how a built-in kind tells its handle what has happened, beyond the methods of `Hold`.
+`Attempts`: how a built-in kind tells its handle how its connections, requests and messages fare.
 
-A kind calls one method of `hold._attempts` for each event, and never sets an attribute. The handle decides what
-follows. `hold._calls`, a `RunningWork`, is used in the same way for work that a release must wait for.
+A kind calls one method for each event, and never sets an attribute. The handle decides what follows.
 
     when                          a kind calls
     it waits for its schedule     `wait` or `skip_wait`, then `begin`; `postpone` if the server names a delay
     it connects                   `connecting`, then `connected`; `logged_in` if a hook has done that
     the server rejects a token    `credentials_rejected`, and `credentials_renewed` once there is a new one
-    a request has an outcome      `Hold._succeeded` or `Hold._failed`, which also inform the budget
-    a message arrives             `received`; then `worked`, or `callback_failed` and `record_failure`
+    a request has an outcome      `succeeded` or `failed`, which also inform the budget
+    an open connection ends       `connection_lost`
+    a message arrives             `note_message`, unless it passes the message to `handlers/delivery`, which counts it
 """
 
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterable, Iterator
@@ -19,6 +19,7 @@ from typing import Any
 from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.agent.handles.outcomes.progress import Progress
 from pydrm.agent.handles.outcomes.work_record import WorkRecord
+from pydrm.agent.handles.parts.budget import HoldBudget
 from pydrm.agent.handles.parts.early_attempts import EarlyAttempts, PendingRefreshes
 from pydrm.agent.handles.parts.services import HoldOwner
 from pydrm.core.commands.handles import Streak
@@ -54,7 +55,9 @@ class Attempts:
     """
 
     __slots__ = (
+        "_budget",
         "_cause_elsewhere",
+        "_clock",
         "_is_news",
         "_owner",
         "_quarantine_s",
@@ -71,7 +74,11 @@ class Attempts:
         "work",
     )
 
-    def __init__(self, owner: HoldOwner, clock: Clock, meter: Meter, *, has_connection: bool = True) -> None:
+    def __init__(
+        self, owner: HoldOwner, clock: Clock, meter: Meter, budget: HoldBudget, *, has_connection: bool = True
+    ) -> None:
+        self._clock = clock
+        self._budget = budget
         self._owner = owner
         self._is_news: IsNews | None = None
         self.early = EarlyAttempts(clock)
@@ -146,6 +153,15 @@ class Attempts:
     def connected(self) -> None:
         self.probe = None
 
+    def connection_lost(self) -> None:
+        """
+        Record that the third party dropped an open connection.
+
+        If it drops many at once, the reconnects are spread over a few seconds.
+        """
+        if (group := self._budget.group) is not None:
+            group.lost()
+
     def logged_in(self) -> None:
         self.worked(self.work.hook_scopes)
 
@@ -158,7 +174,7 @@ class Attempts:
         self.needs_credentials = False
 
     def assume_open(self) -> None:
-        """Record that the kind will call `Hold.ready` without a response, as a poll does that isn't due yet."""
+        """Record that the kind will call `HoldStatus.ready` without a response, as a poll does that isn't due yet."""
         self.progress.assume_open()
 
     def expect_messages(self, idle_timeout_s: float) -> None:
@@ -167,8 +183,51 @@ class Attempts:
 
     # --- outcomes ----------------------------------------------------------------------------------------------------
 
+    def succeeded(self, begun_at: float | None = None) -> None:
+        """
+        Record that the third party accepted a request, which shows that a rate limit doesn't apply to everybody.
+
+        Pass the time at which the request began, unless it has only opened a stream.
+        """
+        self.responded()
+        if (group := self._budget.group) is not None:
+            group.succeeded()
+            if begun_at is not None:
+                group.worked(begun_at)
+
+    def server_is_healthy(self) -> None:
+        """
+        Record that the third party is known to be healthy. Call this right before `HoldStatus.ready`.
+
+        After an outage, its other resources are then retried immediately instead of a few seconds later.
+        """
+        if (group := self._budget.group) is not None:
+            group.record_healthy()
+
+    def failed(self, attempt: FailedAttempt) -> float | None:
+        """Record *attempt*. If it is a rate limit, start a cooldown and return the seconds until the next attempt."""
+        self.ended(attempt)
+        self._owner.explain(attempt)
+        seconds, group = attempt.retry_after_s, self._budget.group
+        if seconds is None:
+            return None
+        # The server has named no delay.
+        if seconds == 0:
+            return self._budget.back_off(attempt.detail, spares_others=attempt.is_overload)
+        if group is not None:
+            if attempt.doubtful_s:
+                # A server that keeps rejecting has probably meant the longer delay.
+                seconds = max(seconds, min(2 * group.last_cooldown_s, attempt.doubtful_s))
+            self._budget.hold_back(seconds, attempt.detail)
+        self.postpone(seconds)
+        return seconds
+
+    def note_message(self, count: int = 1) -> None:
+        """Count messages, responses or deliveries."""
+        self.meter.record(self._clock.now(), count)
+
     def received(self, now: float) -> None:
-        """Count a message."""
+        """Like `note_message`, for a caller that has just read the clock."""
         self.meter.record(now)
 
     def record_backlog(self, count: int | None) -> None:

@@ -41,7 +41,7 @@ class OwnCooldown:
             self._reason = reason
 
     async def wait(self, is_valid: Callable[[], bool], show: Callable[[object, str], None]) -> None:
-        """Wait until it or the hold has ended. *show* is `Hold._waiting`."""
+        """Wait until it or the hold has ended. *show* is `HoldStatus.waiting`."""
         try:
             while (left_s := self.left_s) > 0 and is_valid():
                 if left_s > _SHOWN_S:

@@ -1,6 +1,6 @@
 """The interfaces through which a hold reaches the agent, for reports, checkpoints, events and budgets."""
 
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Iterable
 from typing import Any, Protocol
 
 import msgspec
@@ -9,10 +9,9 @@ from pydrm.agent.checkpoints.waiters import Waiter
 from pydrm.agent.events.deliveries import Deliveries
 from pydrm.agent.events.publishing import Publishing
 from pydrm.agent.handles.outcomes.failure import FailedAttempt
+from pydrm.agent.handles.work.feed import Deliver
 from pydrm.core.state.records.assignments import AssignmentKey, Condition
 from pydrm.core.state.records.failures import Scope
-
-Deliver = Callable[[Any], Coroutine[Any, Any, None]]
 
 
 class CheckpointStore(Protocol):
@@ -67,7 +66,7 @@ class HoldOwner(Protocol):
     def note_checkpoint(self, value: bytes, patience_s: float, waiter: Waiter | None) -> None:
         """Save *value*, batching it with others for up to *patience_s* seconds. Resolve *waiter* once it is saved."""
 
-    def note_loss(self, hold: Any, detail: str, count: int) -> None:
+    def note_loss(self, context: Any, detail: str, count: int) -> None:
         """See `Hold.note_loss`."""
 
     def deliverer(self, name: str | Callable[..., object], redelivered: bool) -> Deliver:

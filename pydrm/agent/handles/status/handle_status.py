@@ -17,7 +17,7 @@ import attrs
 
 from pydrm.agent.budgets.limiter import Gate
 from pydrm.agent.handles.app_code.leftovers import Leftovers
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.agent.handles.outcomes.failure import FailedAttempt, Origin
 from pydrm.agent.handles.outcomes.progress import STABLE_S, Progress
 from pydrm.agent.handles.outcomes.work_record import SESSION_SCOPES, WorkRecord
@@ -66,9 +66,9 @@ class HandleServices:
     cluster_ms: Callable[[], int] = int
     drain_timeout_s: float = 20.0
     outage_log: OutageLog | None = None
-    new_feed: Callable[[Hold, Any], Feed] = lambda hold, handle: NO_FEED
+    new_feed: Callable[[HoldContext, Any], Feed] = lambda context, handle: NO_FEED
     on_checkpoint_wait: Callable[[str, int, int], None] = lambda resource, token, messages: None
-    on_loss: Callable[[Hold, str, int], None] = lambda hold, detail, count: None
+    on_loss: Callable[[HoldContext, str, int], None] = lambda context, detail, count: None
 
 
 class HandleStatus:
@@ -95,10 +95,10 @@ class HandleStatus:
         "_services",
         "_waits",
         "condition",
+        "context",
         "detail",
         "errors",
         "failing_s",
-        "hold",
         "key",
         "next_try_ms",
         "own_detail",
@@ -126,7 +126,7 @@ class HandleStatus:
         # Describes the next report of a failure.
         self._explanation: FailedAttempt | None = None
         self._check: asyncio.TimerHandle | None = None
-        self.hold: Hold | None = None
+        self.context: HoldContext | None = None
         self.progress = Progress(services.clock, _NO_MESSAGES)
         self._services = services
         self._clock = services.clock
@@ -140,7 +140,7 @@ class HandleStatus:
     @property
     def valid(self) -> bool:
         """Whether the handle is not closing and its hold is valid right now. Thread-safe."""
-        return (hold := self.hold) is not None and self.phase.is_live and hold.valid
+        return (context := self.context) is not None and self.phase.is_live and context.lease.valid
 
     @property
     def works(self) -> bool:
@@ -150,13 +150,13 @@ class HandleStatus:
     @property
     def is_retry_requested(self) -> bool:
         """Whether the application has asked for an attempt that hasn't begun yet."""
-        return self.hold is not None and self.hold._attempts.early.is_wanted
+        return self.context is not None and self.context.attempts.early.is_wanted
 
     @property
     def is_reopening_after_failure(self) -> bool:
         """Whether a connection is logging in after it has failed permanently, or under an earlier holder."""
         is_opening = self.phase.is_running and not self.settled and self._has_connection
-        return is_opening and self.hold is not None and self.hold._attempts.work.disconnected_since_ms != 0
+        return is_opening and self.context is not None and self.context.attempts.work.disconnected_since_ms != 0
 
     @property
     def third_party(self) -> str:
@@ -185,12 +185,12 @@ class HandleStatus:
 
         Metrics read this on another thread, so `Feed.waiting` may only add up counters and lengths.
         """
-        hold = self.hold
-        if hold is None:
+        context = self.context
+        if context is None:
             return None
-        queued, buffered = hold._calls.feed.waiting, hold._calls.buffer.waiting
+        queued, buffered = context.inbox.feed.waiting, context.inbox.buffer.waiting
         if queued is None:
-            queued = hold._attempts.meter.backlog
+            queued = context.attempts.meter.backlog
         return (queued or 0) + buffered if buffered else queued
 
     @property
@@ -200,21 +200,19 @@ class HandleStatus:
 
         `on_change` must be called when this becomes true. `health.waiting_messages` notices its end by itself.
         """
-        if self.hold is None:
+        if self.context is None:
             return False
-        running = self.hold._calls
-        return running.buffer.waiting > 0 or (
-            running.is_retrying and running.feed.HAS_QUEUE and running.feed.replay.loses
-        )
+        inbox = self.context.inbox
+        return inbox.buffer.waiting > 0 or (inbox.is_retrying and inbox.feed.HAS_QUEUE and inbox.feed.replay.loses)
 
     @property
     def stall_detail(self) -> str:
         """The detail to report while `stall` is set. The retry itself may hang, or wait for a thread."""
         return self._after_waits(self.stall, is_failure=True)
 
-    def note_loss(self, hold: Hold, detail: str, count: int) -> None:
-        """Count and log discarded messages. This takes the *hold*, because the handle may be gone."""
-        self._services.on_loss(hold, detail, count)
+    def note_loss(self, context: HoldContext, detail: str, count: int) -> None:
+        """Count and log discarded messages. This takes the *context*, because the handle may be gone."""
+        self._services.on_loss(context, detail, count)
 
     def explain(self, attempt: FailedAttempt | None) -> None:
         """Describe the failure that is reported next, or say with None that a request has succeeded."""
@@ -269,9 +267,9 @@ class HandleStatus:
 
     def record_failure(self, attempt: FailedAttempt, ago_s: float = 0.0) -> None:
         """Record an attempt that began to fail *ago_s* seconds ago, without changing the condition."""
-        if attempt.scope is None or self.hold is None or not self.phase.is_live:
+        if attempt.scope is None or self.context is None or not self.phase.is_live:
             return
-        fault = attrs.evolve(attempt, brief=self.hold._without_registered(attempt.brief)).fault
+        fault = attrs.evolve(attempt, brief=self.context.redactor.without_registered(attempt.brief)).fault
         with self._recording() as work:
             work.failed(attempt.scope, fault, self._clock.now(), self._now_ms() - round(ago_s * 1000))
         # When its messages keep being dropped, the resource stays open, so nothing else would name the error. Only the
@@ -311,12 +309,12 @@ class HandleStatus:
             self.record_work(SESSION_SCOPES)
 
     def fails_in(self, scope: Scope) -> bool:
-        return self.hold is not None and self.hold._attempts.work.fails_in(scope)
+        return self.context is not None and self.context.attempts.work.fails_in(scope)
 
     def watch_recovery(self) -> None:
         """While a failing connection is open, check periodically whether it works. This keeps messages cheap."""
-        hold = self.hold
-        if self._check is not None or hold is None or not hold._attempts.work.is_failing:
+        context = self.context
+        if self._check is not None or context is None or not context.attempts.work.is_failing:
             return
         is_connected = self.condition is Condition.OPEN and self._has_connection
         if is_connected and self.phase.is_live:
@@ -324,10 +322,10 @@ class HandleStatus:
 
     def is_news(self, attempt: FailedAttempt, way: Hashable, has_worked: bool) -> bool:
         """Count *attempt* as part of an outage, and return whether it is worth a warning; see `OutageLog.failed`."""
-        log, hold = self._services.outage_log, self.hold
-        if log is None or hold is None or not self.phase.is_live:
+        log, context = self._services.outage_log, self.context
+        if log is None or context is None or not self.phase.is_live:
             return self.condition is not Condition.RETRYING
-        place = "the application" if attempt.origin is Origin.APP else self.third_party or hold.resource.kind
+        place = "the application" if attempt.origin is Origin.APP else self.third_party or context.resource.kind
         return log.failed(self.key[0], place, way, has_worked=has_worked)
 
     def report_failure(
@@ -373,11 +371,11 @@ class HandleStatus:
         if condition is Condition.OPEN and self.progress.open_since is None:
             self.progress.opened()
             self._services.on_open(self)
-            if self.hold is not None:
-                self._record_open(self.hold)
+            if self.context is not None:
+                self._record_open(self.context)
         if condition is not Condition.OPEN and self.progress.is_open:
-            if self.hold is not None:
-                self._record_close(self.hold)
+            if self.context is not None:
+                self._record_close(self.context)
             self.progress.closed()
         if condition is not Condition.OPEN:
             self.proven = False
@@ -394,12 +392,12 @@ class HandleStatus:
 
     @property
     def _has_connection(self) -> bool:
-        return self.hold is not None and self.hold._traits.has_connection
+        return self.context is not None and self.context.traits.has_connection
 
     @contextmanager
     def _recording(self) -> Iterator[WorkRecord]:
         """Yield the record, and report the verdict if it changes."""
-        work = self.hold._attempts.work if self.hold is not None else WorkRecord()
+        work = self.context.attempts.work if self.context is not None else WorkRecord()
         before = work.verdict
         yield work
         if work.verdict != before and self.phase.is_live:
@@ -408,8 +406,8 @@ class HandleStatus:
             self._services.on_change(self)
             self.watch_recovery()
 
-    def _record_open(self, hold: Hold) -> None:
-        work, now_ms = hold._attempts.work, self._now_ms()
+    def _record_open(self, context: HoldContext) -> None:
+        work, now_ms = context.attempts.work, self._now_ms()
         # When a connection is back soon after a single error of this hold, that was an ordinary reconnect. Its failure
         # ends with the report that it is open, which saves a Raft log entry. Any other must first do some work.
         is_recent = now_ms - work.verdict.since_ms < 1000 * STABLE_S
@@ -420,17 +418,19 @@ class HandleStatus:
         else:
             work.worked((Scope.STARTUP,), now_ms)
 
-    def _record_close(self, hold: Hold) -> None:
+    def _record_close(self, context: HoldContext) -> None:
         """Record the work of a connection that is ending. `record_end` misses it after `reconnect` or `retrying`."""
-        hold._attempts.work.worked((scope for scope in self.progress.scopes if scope in SESSION_SCOPES), self._now_ms())
+        context.attempts.work.worked(
+            (scope for scope in self.progress.scopes if scope in SESSION_SCOPES), self._now_ms()
+        )
         if self._gate is not None and self.progress.is_established:
             self._gate.worked(self._gate.entered_at)
 
     def _working_scopes(self) -> list[Scope]:
         """Return the scopes in which the open connection has worked. A callback that is still busy has not."""
-        if self.hold is None:
+        if self.context is None:
             return []
-        is_delivering = self.stall or self.hold._calls.is_running
+        is_delivering = self.stall or self.context.calls.is_running
         return [scope for scope in self.progress.scopes if not (scope is Scope.CALLBACK and is_delivering)]
 
     def _check_recovery(self) -> None:
@@ -463,7 +463,7 @@ class HandleStatus:
         return round((self._clock.wall() + delay_s) * 1000) if delay_s > NEXT_ATTEMPT_SHOWN_S else 0
 
     def _fields(self) -> dict[str, object]:
-        return {"resource": self.key[0], "token": self.token, "node": self.hold.node if self.hold else ""}
+        return {"resource": self.key[0], "token": self.token, "node": self.context.node if self.context else ""}
 
 
 def _in_attempt_scope(attempt: FailedAttempt) -> FailedAttempt:

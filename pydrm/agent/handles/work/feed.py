@@ -1,7 +1,7 @@
 """
 `Feed`: the messages that have reached one run of a handler, and that the callback has not finished.
 
-A run always has one, as `hold._calls.feed`. The subclasses are in `handlers/delivery`:
+A run always has one, as `Inbox.feed`. The subclasses are in `handlers/delivery`:
 
     class             for                                         its messages wait
     ConnectionFeed    websockets, HTTP streams, Redis channels    in the connection's queue
@@ -10,13 +10,14 @@ A run always has one, as `hold._calls.feed`. The subclasses are in `handlers/del
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from concurrent.futures import Future
 from math import inf
 from typing import Any, ClassVar
 
-from pydrm.agent.handles.parts.services import Deliver
 from pydrm.agent.handles.work.replay import Replay
+
+Deliver = Callable[[Any], Coroutine[Any, Any, None]]
 
 
 class Feed:

@@ -24,7 +24,7 @@ from websockets.extensions.permessage_deflate import PerMessageDeflate, enable_c
 from websockets.frames import CloseCode, Frame, Opcode
 from websockets.protocol import State
 
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.agent.handles.outcomes.failure import ERROR_BODY_S
 from pydrm.handlers.net.abort import expect_close
 from pydrm.handlers.net.connect import Target, connect_to, proxy_for
@@ -60,8 +60,8 @@ _PONG = 0x80 | Opcode.PONG
 _UNDOCUMENTED = ("extensions", "key", "process_response")
 
 
-async def connect(hold: Hold, endpoint: Endpoint, tls: ssl.SSLContext | None) -> WebsocketConnection:
-    """Open a connection, whose socket *hold* guards. A redirect raises InvalidStatus, like any other rejection."""
+async def connect(context: HoldContext, endpoint: Endpoint, tls: ssl.SSLContext | None) -> WebsocketConnection:
+    """Open a connection, whose socket *context* guards. A redirect raises InvalidStatus, like any other rejection."""
     uri = endpoint.uri
     subprotocols, headers = split_subprotocols(endpoint)
     protocol = ClientProtocol(
@@ -82,7 +82,7 @@ async def connect(hold: Hold, endpoint: Endpoint, tls: ssl.SSLContext | None) ->
         # Most proxies resolve the name themselves, so connecting would not check it.
         await look_up(uri.host, uri.port)
     connection = await connect_to(
-        hold,
+        context,
         lambda: Connection(protocol, endpoint),
         Target(uri.host, uri.port, tls),
         proxy,

@@ -13,7 +13,7 @@ from websockets.exceptions import InvalidHandshake, InvalidStatus
 from websockets.headers import build_authorization_basic, build_host
 lazy from multidict import CIMultiDict
 
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.handlers.fields.route import CLIENT_CERTIFICATE, tls_files
 from pydrm.handlers.http.redirects import Request, follow_redirects, is_redirect, redirect_note, target_of
 from pydrm.handlers.http.response import HttpResponse, RequestFailed
@@ -36,12 +36,14 @@ class RedirectFailed(InvalidHandshake):
         self.response = response
 
 
-async def connect_with_redirects(hold: Hold, endpoint: Endpoint, tls: ssl.SSLContext | None) -> WebsocketConnection:
+async def connect_with_redirects(
+    context: HoldContext, endpoint: Endpoint, tls: ssl.SSLContext | None
+) -> WebsocketConnection:
     """Open a connection. Follow redirects if *endpoint* allows it, or else name their target."""
     if endpoint.options.follow_redirects:
-        return await _follow(hold, endpoint, tls)
+        return await _follow(context, endpoint, tls)
     try:
-        return await connect(hold, endpoint, tls)
+        return await connect(context, endpoint, tls)
     except InvalidStatus as error:
         if not is_redirect(response := response_of(error)):
             raise
@@ -56,7 +58,7 @@ def response_of(error: InvalidStatus) -> HttpResponse:
     return HttpResponse(response.status_code, CIMultiDict(response.headers.raw_items()), bytes(response.body or b""))
 
 
-async def _follow(hold: Hold, endpoint: Endpoint, tls: ssl.SSLContext | None) -> WebsocketConnection:
+async def _follow(context: HoldContext, endpoint: Endpoint, tls: ssl.SSLContext | None) -> WebsocketConnection:
     first, options = _request_of(endpoint), attrs.evolve(endpoint.options, subprotocols=())
     connection: WebsocketConnection | None = None
     redirects: list[HttpResponse] = []
@@ -66,8 +68,8 @@ async def _follow(hold: Hold, endpoint: Endpoint, tls: ssl.SSLContext | None) ->
         url, uri = url_parts(request.url)
         hop = replace(endpoint, url=url, uri=uri, headers=request.headers, options=options)
         try:
-            context = (tls or await _tls.of(**tls_files(hold.resource))) if uri.secure else None
-            connection = await connect(hold, hop, context)
+            hop_tls = (tls or await _tls.of(**tls_files(context.resource))) if uri.secure else None
+            connection = await connect(context, hop, hop_tls)
         except InvalidStatus as error:
             if is_redirect(response := response_of(error)):
                 redirects.append(response)
@@ -83,7 +85,7 @@ async def _follow(hold: Hold, endpoint: Endpoint, tls: ssl.SSLContext | None) ->
 
     try:
         await follow_redirects(
-            hold, first, handshake, has_certificate=bool(tls_files(hold.resource, CLIENT_CERTIFICATE))
+            context, first, handshake, has_certificate=bool(tls_files(context.resource, CLIENT_CERTIFICATE))
         )
     except RequestFailed as error:
         raise RedirectFailed(str(error), redirects[-1]) from None

@@ -13,7 +13,8 @@ from pydrm.agent.handles.app_code.run import CURRENT_CALL, AppFailed, AtRelease,
 from pydrm.agent.handles.handle import OPENING_S, Handle
 from pydrm.agent.handles.outcomes.failure import FailedAttempt, Origin
 from pydrm.agent.handles.outcomes.progress import SHORT_SESSION_S
-from pydrm.agent.handles.work.running_work import NotCalled, Releasing
+from pydrm.agent.handles.work.calls import NotCalled
+from pydrm.agent.handles.work.closing import Releasing
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.failures import Fault
 from pydrm.handlers.delivery.calling import MessageCall
