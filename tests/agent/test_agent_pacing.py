@@ -6,6 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from pydrm.agent.handles.interface.hold import context_of
 from pydrm.agent.handles.launcher import Handlers
 from pydrm.agent.pacing.arrivals import SIZE_FIRST
 from pydrm.agent.pacing.file_queue import FileQueue
@@ -185,7 +186,7 @@ async def test_detail_before_the_first_result_does_not_free_a_slot():
     cluster, actor = AgentCluster(), Actor()
 
     async def wait_for_thread(hold):
-        hold._waiting("thread", "waiting for a thread")
+        context_of(hold).status.waiting("thread", "waiting for a thread")
         await asyncio.sleep(0.5)
         await working(hold)
 

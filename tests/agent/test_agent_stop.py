@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from pydrm.agent.agent import LOSS_REPORT_S, Agent
 from pydrm.agent.handles.app_code.hooks import HoldHooks
+from pydrm.agent.handles.interface.hold import context_of
 from pydrm.agent.handles.interface.kind import HandlerOptions, Kinds
 from pydrm.agent.pacing.staggering import Staggering
 from pydrm.core.commands.handles import Release
@@ -61,7 +62,7 @@ async def losing_three_messages(hold):
     try:
         await working(hold)
     finally:
-        hold._calls.messages_lost(3)
+        context_of(hold).inbox.messages_lost(3)
 
 
 def reported_losses(cluster: AgentCluster) -> list[int]:
@@ -165,7 +166,7 @@ async def test_handler_gets_its_close_timeout_after_a_hook_that_took_most_of_the
 
     async def script(hold):
         hold.ready()
-        with hold._calls.finishing("the hook"):
+        with context_of(hold).closing.finishing("the hook"):
             await asyncio.sleep(3.8)
         await closing_in(1, closed)(hold)
 

@@ -16,8 +16,8 @@ from tests.support.waiting import until
 
 async def first_fault(kind, resource):
     held = Held(kind, resource)
-    await until(lambda: held.hold._attempts.verdict.fault)
-    fault = held.hold._attempts.verdict.fault
+    await until(lambda: held.context.attempts.verdict.fault)
+    fault = held.context.attempts.verdict.fault
     await held.release()
     return Fault(fault.origin, fault.cause)
 

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from pydrm.agent.handles.interface.hold import context_of
 from pydrm.errors import Temporary
 from tests.agent.budgets.build import Clock, limiter
 from tests.agent.scripted import API, Provider, in_virtual_time
@@ -41,7 +42,7 @@ async def test_only_a_connection_with_more_than_a_greeting_resets_it(messages, a
         hold.ready()
         hold.note_message(messages)
         await asyncio.sleep(1)
-        raise Temporary("try again later", delay=hold._refused("try again later"))
+        raise Temporary("try again later", delay=context_of(hold).budget.back_off("try again later"))
 
     provider = Provider(limited)
     provider.add("r")

@@ -9,7 +9,7 @@ import pytest
 
 from pydrm.agent.budgets import reconnect_spread
 from pydrm.agent.budgets.host_health import HostHealth
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold, context_of
 from pydrm.agent.outages import CONFIRM_S
 from pydrm.core.state.records.assignments import Assignment, Condition, Holder, Phase
 from pydrm.core.state.records.definitions import Definition, Record
@@ -47,7 +47,7 @@ class ThirdParty:
         if self.is_away or hold.resource.id == self.faulty:
             raise Temporary("cannot connect")
         if self.answers:
-            hold._answered()
+            context_of(hold).attempts.server_is_healthy()
         if self.keeps_s is None:
             await self._actor.keep(hold)
         hold.ready()
@@ -151,7 +151,7 @@ def test_takeover_opens_immediately_while_reconnects_are_spread_out(how: str, mo
             if hold.node == "b" and actor.runs[hold.resource.id] == 1:
                 hold.ready()
                 await breaks.wait()
-                hold._lost()
+                context_of(hold).attempts.connection_lost()
                 raise Temporary("connection lost")
             await actor.keep(hold)
 

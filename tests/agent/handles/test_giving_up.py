@@ -4,7 +4,7 @@ Resources that one node, or every node, cannot open.
 
 import asyncio
 
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold, context_of
 from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.agent.handles.outcomes.progress import STABLE_S
 from pydrm.agent.handles.retry_schedule import FAILING_S
@@ -342,7 +342,7 @@ async def test_failed_logout_does_not_end_a_probation():
 @in_virtual_time
 async def test_failed_logout_on_the_last_node_does_not_offer_the_resource_again():
     async def failing_logout(hold):
-        hold._attempts._cause_elsewhere = "another cause"
+        context_of(hold).attempts._cause_elsewhere = "another cause"
         hold.retrying("refused")
         hold.stays = True
         try:

@@ -6,6 +6,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from pydrm.agent.handles.app_code.hooks import HoldHooks
+from pydrm.agent.handles.interface.hold import context_of
 from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.agent.handles.work.feed import Feed
 from pydrm.core.state.records.assignments import Condition
@@ -24,7 +25,7 @@ class Queue(Feed):
 
 def open_queue(hold):
     queue = Queue()
-    hold._calls.feed_opens(queue)
+    context_of(hold).inbox.feed_opens(queue)
     return queue
 
 
@@ -87,7 +88,7 @@ async def test_reconnect_calls_the_reconnector_or_restarts_the_handler(situation
     if "down" in situation:
         one.hold.retrying("lost")
     if "retrying callback" in situation:
-        one.hold._stalled("the callback failed", 100)
+        one.context.status.stalled("the callback failed", 100)
     if "queue" in situation:
         open_queue(one.hold)
 
@@ -148,13 +149,13 @@ async def test_request_outlasts_the_start_of_a_handler_and_ends_the_wait_for_its
 
     async def follow_schedule(hold):
         hold.ready()
-        await hold._attempts.wait(asyncio.sleep(3600))
+        await context_of(hold).attempts.wait(asyncio.sleep(3600))
         attempts.append(one.elapsed_s)
         await forever()
 
     one = OneHandle(follow_schedule, kind=kind)
 
-    one.hold._attempts.early.request()
+    one.context.attempts.early.request()
 
     await one.at(60)
     assert attempts == [0]
@@ -178,14 +179,14 @@ async def test_request_outlasts_the_start_of_a_handler_and_ends_the_wait_for_its
 async def test_end_of_an_outage_ends_only_some_waits_of_a_running_handler(kind, status, situation, is_retried):
     one = OneHandle(working, kind=kind)
     await one.at(1)
-    one.hold._failed(FailedAttempt("", status, reached=status is not None))
+    one.context.attempts.failed(FailedAttempt("", status, reached=status is not None))
     one.hold.stays = situation == "stays"
     if situation != "its next request is running":
-        one.hold._stalled("failed", 100)
+        one.context.status.stalled("failed", 100)
 
     one.handle.end_backoff(in_app=situation == "in the application")
 
-    assert await one.hold._attempts.wait(asyncio.sleep(100)) is is_retried
+    assert await one.context.attempts.wait(asyncio.sleep(100)) is is_retried
     assert one.runs == [0]
 
 

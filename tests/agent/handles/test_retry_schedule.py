@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from pydrm.agent.handles.interface.hold import context_of
 from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.core.state.records.failures import Scope
 from pydrm.errors import Elsewhere, Reconnect, Temporary
@@ -209,7 +210,7 @@ async def test_reconnect_waits_for_the_delay_that_its_kind_names():
 async def test_connection_that_is_replaced_again_and_again_backs_off(is_replaced):
     async def script(hold):
         if is_replaced:
-            hold._attempts.replaced()
+            context_of(hold).attempts.replaced()
         raise Reconnect("again")
 
     provider = Provider(script)
@@ -358,7 +359,7 @@ async def test_rejection_after_work_has_the_ordinary_backoff():
 async def test_only_the_first_replacement_of_a_connection_skips_the_backoff(is_replaced, attempts, monkeypatch):
     async def script(hold):
         if is_replaced:
-            hold._attempts.replaced()
+            context_of(hold).attempts.replaced()
         raise Reconnect("again")
 
     monkeypatch.setattr(Backoff, "next_s", lambda self: 15.0)

@@ -111,7 +111,7 @@ class CheckedNode:
             handle.progress.opened()
 
     def note_message(self, resource):
-        self._handles[resource].hold._attempts.received(LoopClock().now())
+        self._handles[resource].context.attempts.received(LoopClock().now())
 
     def give_up(self, *resources, then=Condition.OPEN, has_probe=False, lacks_files=False, again=False, **failure):
         """Fail to open *resources*, which "b" *then* reports. With *again*, they haven't worked since the last time."""
@@ -119,9 +119,9 @@ class CheckedNode:
             self.place(resource, on="a", condition=Condition.RETRYING, failed=(("a", 1),) if again else ())
             handle = self._new_handle(resource)
             handle.lacks_files = lacks_files
-            handle.hold._attempts.ended(FailedAttempt("", **failure))
+            handle.context.attempts.ended(FailedAttempt("", **failure))
             if has_probe:
-                handle.hold._attempts.connecting(lambda third_party=resource[0]: self._probe(third_party))
+                handle.context.attempts.connecting(lambda third_party=resource[0]: self._probe(third_party))
             self.check.gave_up(handle)
             del self._handles[resource]
             self.place(resource, condition=then)

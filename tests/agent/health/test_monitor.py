@@ -5,6 +5,7 @@ from itertools import count
 
 import pytest
 
+from pydrm.agent.handles.interface.hold import context_of
 from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.agent.handles.outcomes.work_record import HANG_S
 from pydrm.agent.reports.report_queue import PACE_S
@@ -90,9 +91,9 @@ async def test_verdict_that_changes_every_few_messages_is_paced():
         for number in count():
             await asyncio.sleep(0.01)
             if number % 6:
-                hold._attempts.record_failure(FailedAttempt("", in_app=True, scope=Scope.MESSAGE))
+                context_of(hold).attempts.record_failure(FailedAttempt("", in_app=True, scope=Scope.MESSAGE))
             else:
-                hold._attempts.worked()
+                context_of(hold).attempts.worked()
 
     provider = Provider(script)
     provider.add("r")

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 from msgspec.structs import replace
 
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold, context_of
 from pydrm.agent.handles.retry_schedule import FAILING_S
 from pydrm.agent.health.self_check import SelfCheck
 from pydrm.core.commands.handles import GiveUp
@@ -202,7 +202,7 @@ def test_one_customer_impairs_no_node(fails_at: str) -> None:
         async def script(hold: Hold) -> None:
             if hold.resource.id != "broken":
                 await cluster.nodes[hold.node].actor.keep(hold)
-            hold._attempts.connecting(lambda: asyncio.sleep(60))
+            context_of(hold).attempts.connecting(lambda: asyncio.sleep(60))
             raise Temporary("no connection")
 
         for name in fails_at:
@@ -224,7 +224,7 @@ def test_a_node_whose_only_resource_was_blocked_by_its_customer_recovers_with_an
         async def script(hold: Hold) -> None:
             if hold.resource.id != "blocked":
                 await cluster.nodes["a"].actor.keep(hold)
-            hold._attempts.connecting(lambda: asyncio.sleep(60))
+            context_of(hold).attempts.connecting(lambda: asyncio.sleep(60))
             raise Temporary("no connection")
 
         cluster.nodes["a"].actor.script = script

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from pydrm import Message
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold, context_of
 from pydrm.agent.health.slow_calls import LOST, SLOW, SLOW_CALL_S
 from pydrm.core.state.records.assignments import Condition
 from pydrm.handlers.delivery.callbacks import Retried
@@ -32,12 +32,12 @@ def test_slow_callback_is_shown_until_it_returns(caplog: pytest.LogCaptureFixtur
         async def script(hold: Hold) -> None:
             hold.ready("with a remark")
             for seconds in [SLOW_CALL_S - 1] * 5:
-                hold._call_begins()
+                context_of(hold).lease.call_begins()
                 await asyncio.sleep(seconds)
-                hold._call_ends()
-            hold._call_begins()
+                context_of(hold).lease.call_ends()
+            context_of(hold).lease.call_begins()
             await returns.wait()
-            hold._call_ends()
+            context_of(hold).lease.call_ends()
             await asyncio.Event().wait()
 
         cluster = AgentCluster()
@@ -74,7 +74,7 @@ def test_retry_that_hangs_is_shown_before_the_last_failure() -> None:
 
         async def script(hold: Hold) -> None:
             hold.ready()
-            callback = Retried("store", store, hold._clock, random.Random(1))
+            callback = Retried("store", store, context_of(hold).clock, random.Random(1))
             await MessageCall(callback, Message("m", hold), Counts(), logging.getLogger("pydrm")).run()
             await asyncio.Event().wait()
 
@@ -101,9 +101,9 @@ def test_hanging_callback_does_not_make_a_disconnected_resource_look_open(
         line = Line()
 
         async def script(hold: Hold) -> None:
-            hold._connected(line)
+            context_of(hold).connection.opened(line)
             hold.ready()
-            hold._call_begins()
+            context_of(hold).lease.call_begins()
             await asyncio.Event().wait()
 
         cluster = AgentCluster()

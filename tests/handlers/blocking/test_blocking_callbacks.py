@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from pydrm import BlockingHold, BlockingMessage, ConfigurationError, Fenced, Message, Resource, ResourceManager
+from pydrm.agent.handles.interface.hold import context_of
 from pydrm.handlers.blocking import functions
 from pydrm.handlers.delivery.calling import MessageCall
 from pydrm.handlers.delivery.counters import Counts
@@ -178,7 +179,7 @@ def test_calls_that_waited_for_a_thread_are_not_called_after_the_lease() -> None
         assert hook is not None
         calls.append(asyncio.create_task(hook.enter(Connect("", {}, [], holds[2]), timeout_s=60)))
         await until(lambda: stored)
-        assert [len(hold._fence.calls()) for hold in holds] == [1, 0, 0]
+        assert [len(context_of(hold).services.fence.calls()) for hold in holds] == [1, 0, 0]
         holds[1].end()
         holds[2].end()
         unlocked.set()

@@ -11,6 +11,7 @@ import pytest
 
 from pydrm import Message, Resource, Temporary
 from pydrm.agent.handles.app_code.run import AppFailed, run_app
+from pydrm.agent.handles.interface.hold import context_of
 from pydrm.agent.handles.work.closing import Releasing
 from pydrm.handlers.blocking import functions
 from pydrm.handlers.blocking.functions import CallbackThreads
@@ -85,7 +86,7 @@ def test_release_withdraws_a_hook_that_waits_for_a_thread(unlocked):
         second = run(threads, called.append, hold)
         await until(lambda: hold.shown)
 
-        hold._calls.close()
+        context_of(hold).closing.begin()
 
         with pytest.raises(Releasing):
             await second

@@ -58,7 +58,7 @@ class BusyNode(Feed):
 
     async def until_awaiting_turn(self):
         async with asyncio.timeout(5):
-            while not self.handle.hold._calls.awaits_turn:
+            while not self.handle.context.calls.awaits_turn:
                 await asyncio.sleep(0)
 
     @contextlib.asynccontextmanager

@@ -10,6 +10,7 @@ import pytest
 
 from pydrm import Fenced, Permanent, Reconnect, Resource, Temporary, log_context
 from pydrm.agent.handles.app_code.run import CURRENT_RUN
+from pydrm.agent.handles.interface.hold import context_of
 from pydrm.handlers import installed
 from pydrm.handlers.custom import FunctionKind
 from pydrm.handlers.delivery import space
@@ -464,8 +465,8 @@ async def test_expiry_that_only_the_call_notices_cancels_the_handler(app, redeli
     async def handler(hold):
         app.open(hold)
         if len(app.runs) == 1:
-            deadline, hold._lease.deadline = hold._lease.deadline, 0.0
-            asyncio.get_running_loop().call_soon(setattr, hold._lease, "deadline", deadline)
+            deadline, context_of(hold).services.lease.deadline = context_of(hold).services.lease.deadline, 0.0
+            asyncio.get_running_loop().call_soon(setattr, context_of(hold).services.lease, "deadline", deadline)
             await app.receive(1)
         await app.exit.wait()
 
@@ -682,7 +683,7 @@ async def test_thread_is_fenced_while_the_loop_is_blocked(app):
     await app.start(app.blocking_handler, guarded=True)
     await app.arrive_in_threads(1)
 
-    app.runs[0]._hold._lease.deadline = 0.0
+    context_of(app.runs[0]._hold).services.lease.deadline = 0.0
     app.clock.advance(1.5)
     app.clock.run_threads()
 
@@ -705,7 +706,7 @@ async def test_close_hook_delivers_only_while_the_lease_lasts(app, has_lease):
 
     def expiring(hold, submit):
         def expire_and_submit(*arguments):
-            hold._lease.deadline = 0.0
+            context_of(hold).services.lease.deadline = 0.0
             return submit(*arguments)
 
         return expire_and_submit

@@ -5,7 +5,6 @@ import itertools
 
 import pytest
 
-from pydrm.agent.handles.work.calls import Calls
 from pydrm.handlers.delivery.turns import Turns
 from tests.handlers.delivery.busy_node import BusyNode
 from tests.scenarios.built_in_kinds.cluster import with_cluster

@@ -14,6 +14,7 @@ import pytest
 from aiohttp import web
 
 from pydrm import Connect, HttpStream, InvalidResource, Reconnect, StreamEvent
+from pydrm.agent.handles.interface.hold import context_of
 from pydrm.core.codec import decode_checkpoint
 from pydrm.core.state.records.assignments import Condition
 from pydrm.handlers.delivery.callbacks import Callbacks
@@ -185,7 +186,7 @@ async def test_the_reconnection_time_also_applies_after_failures() -> None:
 @in_loop
 async def test_events_received_before_the_connection_broke_are_delivered(when_full: str) -> None:
     async with serving(streams(b"data: 1\n\n", b"data: 2\n\n", b"data: 3\n\n", then="breaks"), streams()) as app:
-        app.react = lambda event: until(lambda: not event.hold._is_connected)
+        app.react = lambda event: until(lambda: context_of(event.hold).connection.is_lost)
         app.hold(when_full=when_full)
         await until(lambda: len(app.site.asked) == 2)
 
@@ -459,7 +460,7 @@ async def test_responses_that_were_closed_during_a_read_are_freed() -> None:
     responses = []
 
     async def reconnect(event: StreamEvent) -> None:
-        session = event.hold._connection
+        session = context_of(event.hold).connection._connection
         responses.append(weakref.ref(session._response))
         if len(responses) < 2:
             asyncio.get_running_loop().call_soon(session.reconnect, "a test")

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from pydrm.agent.handles.interface.hold import context_of
 from pydrm.errors import Fenced
 from pydrm.handlers.net import dial as dialling
 from pydrm.handlers.net.dial import dial
@@ -135,15 +136,15 @@ def test_after_a_failure_the_hold_has_a_probe_for_the_same_address() -> None:
             with pytest.raises(ConnectionRefusedError):
                 await dial(hold, *server.getsockname(), timeout_s=10)
             with pytest.raises(ConnectionRefusedError):
-                await hold._attempts.probe()
+                await context_of(hold).attempts.probe()
 
             server.listen()
-            await hold._attempts.probe()
+            await context_of(hold).attempts.probe()
             with server.accept()[0] as accepted:
                 assert accepted.recv(1) == b""
             assert len(hold.sockets) == 1
 
             with await dial(hold, *server.getsockname(), timeout_s=10):
-                assert hold._attempts.probe is None
+                assert context_of(hold).attempts.probe is None
 
     asyncio.run(scenario())

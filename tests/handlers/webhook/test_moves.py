@@ -131,7 +131,7 @@ def test_release_waits_for_the_attempt_hook_but_not_for_an_idle_webhook():
         [handle] = cluster.nodes[target].manager._node.agent._handles.all()
 
         assert [one.event_id for one in attempts] == ["e1", "e2"]
-        assert handle.hold._calls.label == ""
+        assert handle.context.closing.label == ""
 
 
 @pytest.mark.costly

@@ -11,6 +11,7 @@ import pytest
 
 from pydrm import Client, Hold, Resource, ResourceManager, Unavailable
 from pydrm.admin import AdminServer
+from pydrm.agent.handles.interface.hold import context_of
 from pydrm.agent.relay.messages import REPLY_BYTES_MAX, OrderResponse, answer_of, encoded
 from pydrm.testing.processes.node import run_cli
 from tests.manager.api.senders import Senders, cluster, is_open, run_scenario
@@ -37,7 +38,7 @@ class Repliers(Senders):
                 if data == "hang":
                     await asyncio.Event().wait()
                 if data == "lose":
-                    hold._revoke()
+                    context_of(hold).revoke()
                 return (RETURNED | DROPPED).get(str(data), "stale")
 
             hold.on_send(send)

@@ -6,7 +6,7 @@ import pytest
 from aiohttp import web
 
 from pydrm import HttpPoll
-from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold
 from tests.scenarios.built_in_kinds.cluster import with_cluster
 from tests.scenarios.built_in_kinds.scripted_poll import Script
 

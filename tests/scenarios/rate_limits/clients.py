@@ -9,6 +9,7 @@ from random import Random
 from msgspec.structs import replace
 
 from pydrm import HttpPoll, ResourceManager, Webhook, Websocket
+from pydrm.agent.handles.interface.hold import context_of
 from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.core.commands.nodes import Even, Join, Resign
 from pydrm.core.commands.resources import Place
@@ -179,7 +180,7 @@ class Agents(AgentCluster):
         if status == 200:
             hold.ready()
             await self._provider.hold(hold.resource.id)
-            hold._lost()
+            context_of(hold).attempts.connection_lost()
             failure = FailedAttempt("the connection was lost")
         raise error_for(failure, hold, self._random, has_hook=False)
 

@@ -11,6 +11,7 @@ from typing import Any
 import attrs
 
 from pydrm import Hold, OutgoingRequest, Resource, ResourceManager, Temporary
+from pydrm.agent.handles.interface.hold import context_of
 from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.core.decide.placement.rebalance_delay import impaired
 from pydrm.handlers.base import held_back_as
@@ -152,7 +153,7 @@ class Customers(SimulatedCluster):
             reply = await self._serve(hold, host)
             if reply.status != 200:
                 failure = failed_response(f"HTTP status {reply.status}", reply, host.clock)
-                raise failure.attach(Temporary(failure.detail, delay=hold._failed(failure)))
+                raise failure.attach(Temporary(failure.detail, delay=context_of(hold).attempts.failed(failure)))
             hold.ready()
             await asyncio.sleep(INTERVAL_S)
             # Described as a built-in kind does. Otherwise this would be a handler that keeps raising after `ready`.
@@ -181,9 +182,9 @@ class Customers(SimulatedCluster):
             await self.third_party.leave(host)
             await customer.connect(host.name)
 
-        hold._attempts.connecting(connect)
+        context_of(hold).attempts.connecting(connect)
         await connect()
-        hold._attempts.connected()
+        context_of(hold).attempts.connected()
         reply = customer.reply(host.name)
         if reply.status == 200:
             customer.served[hold.resource.id].append(self.scheduler.now)

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from pydrm.agent.handles.app_code.hooks import HoldHooks
+from pydrm.agent.handles.interface.hold import context_of
 from pydrm.agent.handles.status.life_cycle import Phase
 from pydrm.agent.handles.work.feed import Feed
 from pydrm.core.state.records.assignments import Condition
@@ -121,11 +122,11 @@ async def test_release_waits_for_a_queued_message_whose_callback_has_not_begun()
     log = []
 
     async def script(hold):
-        hold._calls.feed_opens(Draining())
+        context_of(hold).inbox.feed_opens(Draining())
         hold.ready()
         await asyncio.sleep(1.5)
         log.append("delivered")
-        hold._calls.feed_closes()
+        context_of(hold).inbox.feed_closes()
         await forever()
 
     _, handle = await start(script)

@@ -5,7 +5,7 @@ import socket
 import pytest
 
 from pydrm.agent.checkpoints.waiters import Waiter
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.hold import Hold, context_of
 from pydrm.agent.lease.fence import Fence
 from pydrm.agent.lease.lease import Lease
 from pydrm.core.state.records.assignments import Condition
@@ -104,7 +104,7 @@ def test_revoked_hold_stays_invalid_and_its_sockets_are_shut_down() -> None:
     with ours, theirs:
         scenario.hold.guard(ours)
 
-        scenario.hold._revoke()
+        context_of(scenario.hold).revoke()
 
         assert not scenario.hold.valid
         assert is_shut(theirs)

@@ -8,6 +8,7 @@ import asyncio
 
 import pytest
 
+from pydrm.agent.handles.interface.hold import context_of
 from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.agent.handles.outcomes.progress import GREETING_MESSAGES_MAX
 from pydrm.agent.handles.outcomes.work_record import HANG_S
@@ -34,7 +35,7 @@ REOPENED = session(Reconnect, Scope.SESSION)
 
 
 def failing_scope(one):
-    verdict = one.hold._attempts.verdict
+    verdict = one.context.attempts.verdict
     return verdict.scope if verdict.since_ms else None
 
 
@@ -95,9 +96,9 @@ async def test_stall_records_where_it_arose(detail, origin):
     one = OneHandle(working)
     await one.at(1)
 
-    one.hold._stalled(detail, 100, FailedAttempt("", in_app=True, scope=Scope.CALLBACK))
+    one.context.status.stalled(detail, 100, FailedAttempt("", in_app=True, scope=Scope.CALLBACK))
 
-    fault = one.hold._attempts.verdict.fault
+    fault = one.context.attempts.verdict.fault
     assert (fault and fault.origin) is origin
 
 
@@ -106,7 +107,7 @@ async def test_resource_is_only_reopening_after_a_failure_until_the_attempt_has_
     """`resume` is ignored meanwhile."""
     one = OneHandle(raising(Reconnect), forever, backoff_s=1)
     await one.at(2)
-    one.hold._attempts.record_failure(FailedAttempt(""))
+    one.context.attempts.record_failure(FailedAttempt(""))
     assert one.handle.is_reopening_after_failure
 
     one.hold.retrying("rejected")
@@ -148,7 +149,11 @@ async def test_cooldowns_keep_doubling_unless_a_connection_has_had_more_than_a_g
         if len(provider.attempts["r"]) == 2:
             await raising(no_route, open_s=0.1, messages=messages)(hold)
         delay_s = 0.5 if cooldowns else 1
-        cooldowns.append(hold._failed(FailedAttempt("", 429, reached=True, retry_after_s=delay_s, doubtful_s=100)))
+        cooldowns.append(
+            context_of(hold).attempts.failed(
+                FailedAttempt("", 429, reached=True, retry_after_s=delay_s, doubtful_s=100)
+            )
+        )
         raise Temporary("HTTP 429", delay=1.2 if len(cooldowns) == 1 else 100)
 
     provider = Provider(script)
@@ -170,7 +175,7 @@ async def test_open_connection_is_only_a_sign_of_recovery_if_it_is_the_first_or_
 
     provider.add("second")
     await asyncio.sleep(0.2)
-    first.hold._answered()
+    first.context.attempts.server_is_healthy()
 
     assert (first.is_only_one_open, first.responds) == (False, True)
 
