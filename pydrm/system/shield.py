@@ -7,7 +7,8 @@ async def shielded[T](future: asyncio.Future[T]) -> T:
     """
     Like `asyncio.shield`, for a future that may fail.
 
-    In some Python releases, that function logs a failure for each cancelled caller, even if another one handles it.
+    In Python 3.15.0, that function logs a failure for each cancelled caller, even if another one handles it. 3.15.1
+    doesn't, so this module can go once that is the oldest supported release.
     """
     try:
         if not future.done():
