@@ -171,16 +171,19 @@ def pydrm_client(pydrm_node: "NodeFactory", monkeypatch: pytest.MonkeyPatch) -> 
     import. Child processes find it in `PYDRM_ADMIN`.
     """
     from pydrm import Client
+    from pydrm.client.client import nodes_of
     from pydrm.client.failover import Nodes
+    from pydrm.testing.background import background_of
 
     request = Nodes.request
 
     def make(manager: ResourceManager | None = None) -> Client:
-        monkeypatch.setenv("PYDRM_ADMIN", pydrm_node._background.serve(pydrm_node() if manager is None else manager))
+        url = background_of(pydrm_node).serve(pydrm_node() if manager is None else manager)
+        monkeypatch.setenv("PYDRM_ADMIN", url)
         for name in ("PYDRM_ADMIN_TOKEN_FILE", "PYDRM_TLS_CERT", "PYDRM_TLS_KEY", "PYDRM_TLS_CA"):
             monkeypatch.delenv(name, raising=False)
         client = Client()
-        monkeypatch.setattr(Nodes, "request", lambda _, *args, **kwargs: request(client._nodes, *args, **kwargs))
+        monkeypatch.setattr(Nodes, "request", lambda _, *args, **kwargs: request(nodes_of(client), *args, **kwargs))
         return client
 
     return make

@@ -29,7 +29,7 @@ from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.handler_feed import HandlerFeed
 from pydrm.kinds.described import as_stored
-from pydrm.manager.manager import ResourceManager
+from pydrm.manager.manager import ResourceManager, callbacks_of
 from pydrm.system.backoff import Backoff
 from pydrm.system.clock import SystemClock
 from pydrm.system.tasks import create_lazy_task
@@ -51,7 +51,7 @@ async def until(condition: Callable[[], bool], timeout_s: float = 10) -> None:
 def registry_of(callbacks: AppCallbacks | None) -> Callbacks:
     """Return the registry of a manager, or one in which the given functions have `on_error="retry"`."""
     if isinstance(callbacks, ResourceManager):
-        return callbacks._callbacks
+        return callbacks_of(callbacks)
     registry, threads = Callbacks(), CallbackThreads(1)
     for name, function in (callbacks or {}).items():
         registry.register(name, threads.as_async(function, "on_message"), "retry")

@@ -452,7 +452,7 @@ class Hold:
 
 def context_of(hold: Hold) -> "HoldContext":
     """Return the context behind a *hold* that comes back from the application, as in a `Message`. Not for kinds."""
-    return hold._context
+    return hold._context  # noqa: SLF001 (hidden from users)
 
 
 def checked_count(count: object) -> int:

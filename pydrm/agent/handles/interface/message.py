@@ -165,7 +165,7 @@ class Message:
 
 def connection_of(message: Message) -> MessageConnection | None:
     """Return the connection on which *message* arrived, if its kind has one."""
-    return message._connection
+    return message._connection  # noqa: SLF001 (hidden from users)
 
 
 _set_data, _set_hold, _set_connection = (vars(Message)[name].__set__ for name in ("data", "hold", "_connection"))

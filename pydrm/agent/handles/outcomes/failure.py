@@ -18,7 +18,16 @@ import attrs
 from pydrm.agent.reports.truncation import message_of, shown
 from pydrm.core.state.records.failures import CAUSE_CHARACTERS_MAX, Fault, Scope
 from pydrm.core.state.records.failures import Origin as Origin
-from pydrm.errors import ConfigurationError, DrmError, Elsewhere, HandlerError, Permanent, Reconnect, Temporary
+from pydrm.errors import (
+    ConfigurationError,
+    DrmError,
+    Elsewhere,
+    HandlerError,
+    Permanent,
+    Reconnect,
+    Temporary,
+    notes_on,
+)
 from pydrm.text.plain_values import text_of
 from pydrm.text.wording import UNKNOWN_CAUSE
 
@@ -114,10 +123,11 @@ class FailedAttempt:
             detail, in_app = f"{type(error).__name__}: {message_of(error)}", not isinstance(error, (OSError, DrmError))
             # A handler calls both the third party and the application's own services.
             return cls(detail, in_app=in_app, error=error, raised=Temporary, arose=Origin.UNKNOWN)
-        attempt = cast("FailedAttempt | None", error._pydrm_attempt) or cls("", retry_after_s=delay_of(error) or None)
+        attached, origin, cause = notes_on(error)
+        attempt = cast("FailedAttempt | None", attached) or cls("", retry_after_s=delay_of(error) or None)
         raised = next((one for one in (Permanent, Reconnect, Elsewhere) if isinstance(error, one)), Temporary)
-        arose = attempt.arose if error._pydrm_origin is None else Origin(error._pydrm_origin)
-        brief = text_of(error._pydrm_cause) or attempt.brief
+        arose = attempt.arose if origin is None else Origin(origin)
+        brief = text_of(cause) or attempt.brief
         return attrs.evolve(
             attempt, detail=message_of(error), raised=raised, delay_s=delay_of(error), arose=arose, brief=brief
         )
@@ -128,8 +138,8 @@ class FailedAttempt:
         detail = f"a callback raised {type(error).__name__}"
         if not isinstance(error, HandlerError):
             return cls(detail, in_app=True, raised=Temporary)
-        attempt = cls.of(error)
-        return attrs.evolve(attempt, detail=detail, in_app=True, arose=attempt.arose if error._pydrm_origin else None)
+        attempt, (_, origin, _) = cls.of(error), notes_on(error)
+        return attrs.evolve(attempt, detail=detail, in_app=True, arose=attempt.arose if origin else None)
 
     def after(self, error: BaseException, *, is_direct: bool = True) -> FailedAttempt:
         """Add what the network *error* of a built-in kind, or its cause, reveals. *is_direct* is false with a proxy."""
