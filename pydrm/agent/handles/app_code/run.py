@@ -150,9 +150,11 @@ async def run_app(
         if closing.has_begun:
             raise Releasing
     cancellations = _cancellations()
-    previous = CURRENT_HOLD.get(), CURRENT_CALL.get()
+    previous_context, previous_call = CURRENT_HOLD.get(), CURRENT_CALL.get()
     CURRENT_HOLD.set(context)
-    CURRENT_CALL.set(call)
+    # A handler has no call, and setting the variable to its default would cost each open resource memory.
+    if call is not previous_call:
+        CURRENT_CALL.set(call)
     if is_hook:
         context.lease.call_begins()
     # When a hook or another call that a release cancels is running, the handler waits for it. A sender doesn't count,
@@ -209,8 +211,8 @@ async def run_app(
                 restore_cancellations(context, cancellations)
         # When the garbage collector closes this coroutine from another context, `ContextVar.reset` would fail.
         if CURRENT_CALL.get() is call and CURRENT_HOLD.get() is context:
-            CURRENT_HOLD.set(previous[0])
-            CURRENT_CALL.set(previous[1])
+            CURRENT_HOLD.set(previous_context)
+            CURRENT_CALL.set(previous_call)
 
 
 def is_failure(context: HoldContext, label: str, error: BaseException, cancellations: int = 0) -> bool:
