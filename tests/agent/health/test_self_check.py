@@ -11,6 +11,8 @@ from pydrm.agent.handles.retry_schedule import FAILING_S
 from pydrm.agent.health.self_check import SelfCheck
 from pydrm.core.commands.handles import GiveUp
 from pydrm.core.commands.nodes import Assess
+from pydrm.core.commands.resources import Place
+from pydrm.core.decide.placement.placement import unfinished
 from pydrm.core.decide.placement.rebalance_delay import impaired
 from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.core.state.records.assignments import Phase
@@ -232,7 +234,11 @@ def test_a_node_whose_only_resource_was_blocked_by_its_customer_recovers_with_an
         await until(lambda: impaired(cluster.state) == ("a",))
         cluster.add(*[f"r{number}" for number in range(8)])
 
-        await until(lambda: loads(cluster) == [3, 3, 3], timeout_s=120)
+        # Rebalancing only counts the blocked resource once the node's failure is forgotten. A leader then continues it.
+        await until(lambda: not impaired(cluster.state) and not cluster.assignment("blocked").failed, timeout_s=120)
+        assert unfinished(cluster.state)
+        cluster.do(Place())
+        await until(lambda: loads(cluster) == [3, 3, 3])
 
     run_scenario(scenario)
 
