@@ -44,7 +44,7 @@ class Move:
         node = local_node(self, LoopClock())
         self.limiter = Limiter(node, Shares("a"), on_wait=lambda token: False, on_resume=lambda token: None)
         self.limiter.gate(self.handle.key, self.handle.token, "g", 0, HOST)
-        handles = HandleTable({self.handle.key: {self.handle.token: self.handle}})
+        handles = HandleTable({self.handle.key: (self.handle,)})
         self.moves = WaitingMoves(node, handles, self.limiter, lambda keys: None)
 
     async def propose(self, command, *, timeout):

@@ -241,4 +241,4 @@ class Link:
 
     def _handles(self):
         agents = [drm._node.agent for drm in self._nodes]
-        return [(agent, handle) for agent in agents for handle in agent._handles.get((self.id, 0), {}).values()]
+        return [(agent, handle) for agent in agents for handle in agent._handles.get((self.id, 0), ())]

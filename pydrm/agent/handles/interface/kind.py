@@ -40,7 +40,7 @@ class AppKind(Protocol):
             InvalidResource: A field is invalid. The error names the field.
         """
 
-    async def run(self, hold: Hold) -> None:
+    def run(self, hold: Hold) -> Awaitable[None]:
         """
         Open the resource, call `hold.ready()`, and keep it open until cancelled.
 
