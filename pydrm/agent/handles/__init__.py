@@ -1,1 +1,7 @@
-"""One held resource: its `Handle`, the `Hold` passed to its handler, and the retries. Start reading at `handle`."""
+"""
+One held resource. `handle` runs its kind and restarts it; `interface/context.py` says what a kind may do.
+
+Each folder answers one question, which its docstring gives. Imports only point down this list:
+
+    close, status, app_code, interface, parts, and then work and outcomes
+"""

@@ -167,9 +167,8 @@ class Bridge:
                 return future.result()
 
     def fenced(self) -> Fenced:
-        return Fenced(
-            f"resource {self._context.resource.id!r} is being released, or no longer held under token {self._context.token}"
-        )
+        id, token = self._context.resource.id, self._context.token
+        return Fenced(f"resource {id!r} is being released, or no longer held under token {token}")
 
     # --- on the event loop -------------------------------------------------------------------------------------------
 
@@ -249,7 +248,7 @@ class Bridge:
         return job
 
     def release(self, *, has_returned: bool = False) -> list[Future[Any]]:
-        """Ask the function to stop, unless it *has_returned*. Return the calls that other threads are running for it."""
+        """Ask the function to stop, unless it *has_returned*. Return the calls that other threads run for it."""
         with self._changed:
             calls = [] if self.is_releasing else list(self._calls)
             self.is_releasing = True

@@ -101,7 +101,7 @@ class FailedCall:
         self.log(f"{self._retried} is retried, and later messages wait{remedy}")
 
     def show_stall(self, remedy: str) -> None:
-        """Show the resource as retrying, until `Hold._stalled` ends that."""
+        """Show the resource as retrying, until `HoldStatus.stalled` ends that."""
         context, delay_s = self._context, self.decision.min_s
         subject = without_secrets(context, self._retried)
         detail = f"callback {self.name!r} is stuck on {subject}: {described(context, self.error)}"

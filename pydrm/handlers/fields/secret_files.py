@@ -66,9 +66,9 @@ class _File:
         """Return a recent value, or "" if there is none."""
         now, read = self._loop.time(), self._read
         if read is None or (read.done() and now >= self._began + FRESH_S):
-            context = contextvars.copy_context()  # `read_reference` applies the policy of the current hold
+            variables = contextvars.copy_context()  # `read_reference` applies the policy of the current hold
             try:
-                read = self._loop.run_in_executor(_threads, context.run, _read_or_empty, self._reference)
+                read = self._loop.run_in_executor(_threads, variables.run, _read_or_empty, self._reference)
             except RuntimeError:  # no further thread can be started, so the next request tries again
                 return ""
             self._read, self._began = read, now

@@ -37,7 +37,7 @@ class ServerDelays:
         plan = self._plan
         if fetched.status in plan.accept_statuses:
             attempt = failed_response("", fetched, self._clock, max_s=plan.wait_max_s)
-            # As in `Hold._failed`: a server that repeats an ambiguous delay has probably meant the longer one.
+            # As in `Attempts.failed`: a server that repeats an ambiguous delay has probably meant the longer one.
             self._error_delay_s = max(attempt.retry_after_s or 0.0, min(2 * self._error_delay_s, attempt.doubtful_s))
         else:
             self._error_delay_s = 0.0

@@ -43,7 +43,7 @@ class Envelope:
     @classmethod
     async def held(cls, context: HoldContext) -> Envelope:
         """
-        Read the secrets of the webhook of *context*. From then on, `Hold._redact` removes those that are sent.
+        Read the secrets of the webhook of *context*. From then on, its `Redactor` removes those that are sent.
 
         Raises:
             Temporary: A secret is missing.

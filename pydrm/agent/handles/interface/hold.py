@@ -46,22 +46,18 @@ class Hold:
             target has used.
     """
 
-    __slots__ = ("__weakref__", "_context", "resource", "token")
+    __slots__ = ("__weakref__", "_context", "incarnation", "resource", "token")
 
     def __init__(self, context: "HoldContext") -> None:
         self.resource = context.resource
         self.token = context.token
+        self.incarnation = context.lease.incarnation
         self._context = context
 
     @property
     def node(self) -> str:
         """This node's name."""
         return self._context.node
-
-    @property
-    def incarnation(self) -> int:
-        """:meta private:"""
-        return self._context.lease.incarnation
 
     @property
     def stays(self) -> bool:

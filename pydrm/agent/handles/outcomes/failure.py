@@ -2,7 +2,7 @@
 `FailedAttempt`: why a connection or a request failed, in the same form for every kind; and `decide`, which chooses
 what follows. See decision 0041.
 
-A kind describes what happened. `Hold._failed` starts the cooldown that this calls for. Nothing may depend on the
+A kind describes what happened. `Attempts.failed` starts the cooldown that this calls for. Nothing may depend on the
 wording of `detail`, except for the first words of a webhook's, which are stored; see `webhook.sender.Result`.
 """
 
@@ -324,7 +324,7 @@ def decide(
     Choose what follows *attempt*.
 
     Args:
-        cooldown_s: The result of `Hold._failed`.
+        cooldown_s: The result of `Attempts.failed`.
         interval_s, due_in_s: With `Policy.keeps_interval`: the interval, and the time until the next regular request.
         failing_s, max_s: With `Policy.doubles`: the time since the first failure in a row, and the cap on a wait that
             exceeds the interval.
