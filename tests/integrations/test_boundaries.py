@@ -58,5 +58,5 @@ def test_integrations_use_only_documented_members_of_a_hold():
         if isinstance(node, ast.Attribute) and ast.unparse(node.value).endswith("hold")
     }
 
-    assert {"_attempts", "_stalled"} <= internal and "before_close" in used
+    assert "_context" in internal and "before_close" in used
     assert used & internal == set()

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from pydrm import Hold, Permanent, Resource
+from pydrm.agent.handles.interface.hold import context_of
 from pydrm.agent.handles.interface.secret_policy import SecretPolicy
 from pydrm.core.state.records.assignments import Condition
 from pydrm.handlers.custom import FunctionKind
@@ -155,7 +156,7 @@ def test_deleted_file_is_noticed_on_the_second_check(tmp_path: Path) -> None:
 
     async def scenario() -> None:
         async def fetch_and_wait(hold: Hold) -> None:
-            fetcher = FileOrigin(Clock(), SecretPolicy()).fetcher(hold)
+            fetcher = FileOrigin(Clock(), SecretPolicy()).fetcher(context_of(hold))
             await fetcher.fetch({})
             hold.ready()
             await fetcher.wait(1.0)

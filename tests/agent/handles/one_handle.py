@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 from pydrm.agent.handles.app_code.leftovers import Leftovers
 from pydrm.agent.handles.handle import NO_HOOKS, Handle
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.interface.context import HoldContext, HoldServices
 from pydrm.agent.handles.parts.services import CheckpointStore
 from pydrm.agent.handles.status.handle_status import HandleServices
 from pydrm.agent.lease.early_close import EarlyClose
@@ -73,8 +73,9 @@ class OneHandle:
         backoff = Backoff(SimpleNamespace(random=lambda: 1.0), base_s=backoff_s, cap_s=backoff_s)
         self.handle = Handle(("r", 0), token, services, backoff=backoff, give_up_after=10, files=files)
         resource = Resource("r", kind=kind)
-        self.hold = Hold(resource, token, "a", 1, lease=self.lease, fence=self.fence, clock=clock, owner=self.handle)
-        self.task = asyncio.create_task(self.handle.run(self, self.hold, hooks, CLOSE_TIMEOUT_S))
+        self.context = HoldContext(resource, token, 1, HoldServices("a", self.lease, self.fence, clock), self.handle)
+        self.hold = self.context.hold
+        self.task = asyncio.create_task(self.handle.run(self, self.context, hooks, CLOSE_TIMEOUT_S))
         self.handle.run_by(self.task)
         self.task.add_done_callback(self.handle)
 

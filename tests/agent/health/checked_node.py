@@ -147,10 +147,10 @@ class CheckedNode:
         history.add(HistoryRow(history.next_number, 0, assignment.resource, Happened.OPEN, Cause.REPORTED))
 
     def _new_handle(self, resource):
-        attempts = Attempts(None, LoopClock(), Meter())
-        hold = SimpleNamespace(_attempts=attempts, _traits=traits_of(self.state.records[resource].definition.kind))
+        attempts = Attempts(None, LoopClock(), Meter(), None)
+        context = SimpleNamespace(attempts=attempts, traits=traits_of(self.state.records[resource].definition.kind))
         handle = self._handles[resource] = SimpleNamespace(
-            key=(resource, 0), hold=hold, progress=attempts.progress, detail="failed", failing_s=0, settled=False
+            key=(resource, 0), context=context, progress=attempts.progress, detail="failed", failing_s=0, settled=False
         )
         return handle
 

@@ -75,7 +75,9 @@ def test_retry_that_hangs_is_shown_before_the_last_failure() -> None:
         async def script(hold: Hold) -> None:
             hold.ready()
             callback = Retried("store", store, context_of(hold).clock, random.Random(1))
-            await MessageCall(callback, Message("m", hold), Counts(), logging.getLogger("pydrm")).run()
+            await MessageCall(
+                callback, Message("m", hold), context_of(hold), Counts(), logging.getLogger("pydrm")
+            ).run()
             await asyncio.Event().wait()
 
         cluster = AgentCluster()

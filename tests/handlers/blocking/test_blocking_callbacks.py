@@ -174,8 +174,11 @@ def test_calls_that_waited_for_a_thread_are_not_called_after_the_lease() -> None
         hooks.register("login", threads.as_async(lambda connect: stored.append("login"), "on_connect"))
         counts, holds = Counts(), [RecordedHold(Resource(id, kind="feed")) for id in "abc"]
         messages = [Message(hold.resource.id, hold) for hold in holds[:2]]
-        calls = [asyncio.create_task(MessageCall(callback, one, counts, logging.getLogger()).run()) for one in messages]
-        hook = hooks.enclosing(holds[2], "login")
+        calls = [
+            asyncio.create_task(MessageCall(callback, one, context_of(one.hold), counts, logging.getLogger()).run())
+            for one in messages
+        ]
+        hook = hooks.enclosing(context_of(holds[2]), "login")
         assert hook is not None
         calls.append(asyncio.create_task(hook.enter(Connect("", {}, [], holds[2]), timeout_s=60)))
         await until(lambda: stored)

@@ -27,6 +27,7 @@ class WatchedHold(RecordedHold):
     def __init__(self, id, **fields):
         super().__init__(Resource(id, kind="feed", **fields))
         self.shown = ""
+        context_of(self).owner.waiting = self._waiting
 
     def _waiting(self, key, text):
         if isinstance(key, CallbackThreads):
@@ -42,7 +43,9 @@ def unlocked(monkeypatch):
 
 
 def run(threads, function, hold, **options):
-    return asyncio.create_task(run_app(hold, "hook", threads.as_async(function, "on_assigned"), hold, **options))
+    return asyncio.create_task(
+        run_app(context_of(hold), "hook", threads.as_async(function, "on_assigned"), hold, **options)
+    )
 
 
 def test_timeout_starts_when_the_hook_gets_its_thread(unlocked):
@@ -144,11 +147,15 @@ def test_retries_that_block_all_threads_do_not_stop_a_healthy_feed(unlocked):
             threads.as_async(lambda _: True, "on_message"),
         )
         counts, logger = Counts(), logging.getLogger()
-        retries = [MessageCall(hang, Message("", hold), counts, logger, repeat_key=0.5) for hold in failing]
+        retries = [
+            MessageCall(hang, Message("", hold), context_of(hold), counts, logger, repeat_key=0.5) for hold in failing
+        ]
         retrying = asyncio.gather(*(one.run() for one in retries))
         await until(lambda: threads._pool.waiting())
 
-        assert await asyncio.wait_for(MessageCall(work, Message("", healthy), counts, logger).run(), 30)
+        assert await asyncio.wait_for(
+            MessageCall(work, Message("", healthy), context_of(healthy), counts, logger).run(), 30
+        )
 
         unlocked.set()
         await retrying
@@ -201,8 +208,9 @@ def test_stray_cancellation_in_a_callback_only_drops_its_message(caplog):
         raise asyncio.CancelledError
 
     async def scenario():
+        hold = WatchedHold("a")
         with pytest.raises(CallbackFailed):
-            await MessageCall(callback, Message("", WatchedHold("a")), Counts(), logging.getLogger()).run()
+            await MessageCall(callback, Message("", hold), context_of(hold), Counts(), logging.getLogger()).run()
 
     asyncio.run(scenario())
     assert "a callback failed" in caplog.text
@@ -231,7 +239,7 @@ def test_wrapped_hook_encloses_the_connection(hook, wrap, key):
     async def scenario():
         hooks, hold = ConnectHooks(), WatchedHold("a")
         hooks.register("login", CallbackThreads(1).as_async(wrap(hook), "on_connect"))
-        connect, one = Connect("", {}, [], hold), hooks.enclosing(hold, "login")
+        connect, one = Connect("", {}, [], hold), hooks.enclosing(context_of(hold), "login")
 
         await one.enter(connect, 60)
         assert connect.headers == {"key": key}
@@ -263,7 +271,7 @@ def test_context_manager_is_not_entered_if_async_code_returns_it(make_hook, is_e
     async def scenario():
         hooks, hold = ConnectHooks(), WatchedHold("a")
         hooks.register("login", CallbackThreads(1).as_async(make_hook(client), "on_connect"))
-        await (hook := hooks.enclosing(hold, "login")).enter(Connect("", {}, [], hold), 60)
+        await (hook := hooks.enclosing(context_of(hold), "login")).enter(Connect("", {}, [], hold), 60)
         await hook.leave(60)
 
     client = Client()
@@ -280,7 +288,7 @@ def test_generator_hook_is_cancelled_at_its_timeout():
         hooks, hold = ConnectHooks(), WatchedHold("a")
         hooks.register("login", hangs)
         with pytest.raises(AppFailed, match="timed out"):
-            await (hook := hooks.enclosing(hold, "login")).enter(Connect("", {}, [], hold), 0.01)
+            await (hook := hooks.enclosing(context_of(hold), "login")).enter(Connect("", {}, [], hold), 0.01)
         await asyncio.wait_for(hook.leave(3600), 30)
 
     asyncio.run(scenario())
@@ -358,7 +366,9 @@ def test_error_of_a_stopping_hook_is_not_quoted_if_it_reads_credentials(field, i
     async def scenario():
         hold = WatchedHold("a")
         argument = hold if field == "on_assigned" else Connect("", {}, None, hold)
-        task = asyncio.create_task(run_app(hold, "any label", CallbackThreads(1).as_async(hook, field), argument))
+        task = asyncio.create_task(
+            run_app(context_of(hold), "any label", CallbackThreads(1).as_async(hook, field), argument)
+        )
         await until(started.is_set)
         task.cancel()
         await asyncio.wait({task})
@@ -371,7 +381,7 @@ def test_error_of_a_stopping_hook_is_not_quoted_if_it_reads_credentials(field, i
 
 def log_in(threads, hook, id, **fields):
     connect = Connect("", {}, None, WatchedHold(id, **fields))
-    return asyncio.create_task(run_app(connect.hold, "hook", threads.as_async(hook, "on_connect"), connect))
+    return asyncio.create_task(run_app(context_of(connect.hold), "hook", threads.as_async(hook, "on_connect"), connect))
 
 
 @pytest.mark.parametrize("field", ["budget", "url", "note"])

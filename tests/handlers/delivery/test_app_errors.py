@@ -43,9 +43,9 @@ def ending(kind, hook=ignore, callback=ignore, *, runs=1, on_error="retry"):
     attempts = []
 
     class Recording(WebsocketKind if kind == "websocket" else HttpStreamKind):
-        async def run(self, hold):
+        async def run(self, context):
             try:
-                await super().run(hold)
+                await super().run(context)
             except HandlerError as error:
                 attempts.append(FailedAttempt.of(error))
                 raise

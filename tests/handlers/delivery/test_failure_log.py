@@ -29,7 +29,9 @@ async def test_bug_is_logged_when_it_begins_changes_and_ends(caplog):
         caplog.clear()
         for data in messages:
             with contextlib.suppress(CallbackFailed):
-                await MessageCall(store, Message(data, handle.hold), counts, logging.getLogger("feed")).run()
+                await MessageCall(
+                    store, Message(data, handle.context.hold), handle.context, counts, logging.getLogger("feed")
+                ).run()
         await asyncio.sleep(seconds)
         return [record for record in caplog.records if record.name == "feed"]
 

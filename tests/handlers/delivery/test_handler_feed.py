@@ -37,7 +37,7 @@ async def test_outage_loses_nothing_and_is_shown(app, form, monkeypatch):
     await asyncio.sleep(11)
     assert app.saved == app.acknowledged == [*range(20)]
     assert (app.row["state"], app.row["failing_since"], app.counts) == ("open", None, {})
-    assert app.runs[0]._attempts.meter.messages == 20 and len(app.runs) == 1
+    assert context_of(app.runs[0]).attempts.meter.messages == 20 and len(app.runs) == 1
 
 
 @pytest.mark.parametrize(("on_error", "error"), [("skip", KeyError), ("retry", Permanent)])
@@ -430,8 +430,8 @@ async def test_stuck_callback_does_not_keep_the_sdk_from_closing(app, trouble, e
     if ending == "release":
         await app.release()
     else:
-        app.runs[0]._owner._watched._cancel_early()
-        await asyncio.sleep(app.runs[0]._lease.close_s * 0.9)
+        context_of(app.runs[0]).owner._watched._cancel_early()
+        await asyncio.sleep(context_of(app.runs[0]).services.lease.close_s * 0.9)
 
     is_buffered = trouble != "hangs" and not redelivered
     assert (app.acknowledged, sorted(app.cancelled), app.logouts) == ([], [1, 2, 3], 1)
@@ -449,7 +449,7 @@ async def test_lost_lease_ends_all_calls(app, redelivered):
     await app.start(guarded=True)
     await app.arrive(1, 2)
 
-    app.runs[0]._lease.deadline = 0.0
+    context_of(app.runs[0]).services.lease.deadline = 0.0
     app.drm._node.agent.force_close_expired()
     await app.arrive(3, wait_s=2)
 
@@ -489,7 +489,7 @@ async def test_release_waits_for_the_thread_of_a_callback(app):
     await app.start(callback=save)
     await app.arrive(1)
     await app.release()
-    assert app.saved == [] and app.runs[0]._owner.condition.value == "stuck"
+    assert app.saved == [] and context_of(app.runs[0]).owner.condition.value == "stuck"
 
     await asyncio.sleep(3 * CLOSE_S)
     assert app.saved == [1, "released"]

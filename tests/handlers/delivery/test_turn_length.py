@@ -7,6 +7,7 @@ import pytest
 
 from pydrm.handlers.delivery.turns import Turns
 from tests.handlers.delivery.busy_node import BusyNode
+from tests.handlers.holds import lone_context
 from tests.scenarios.built_in_kinds.cluster import with_cluster
 
 # Five callbacks use up a short turn, and a sleeping task of the app waits for at most three turns.
@@ -121,10 +122,10 @@ async def test_nodes_on_one_loop_do_not_lengthen_each_others_turns(cluster, node
     async def deliver_backlog(delay_s):
         await asyncio.sleep(delay_s)
         turns = Turns(clock.now)
-        running = RunningWork(clock)
+        context = lone_context(clock=clock)
         for _ in range(400):
             if (now := clock.now()) >= turns.ends_at:
-                await turns.wait(running, "r", now, now)
+                await turns.wait(context, "r", now, now)
             await callbacks.compute()
 
     clock = cluster.clock

@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import gzip
-from types import SimpleNamespace
 
 import aiohttp.compression_utils
 import pytest
@@ -13,12 +12,12 @@ from pydrm.handlers.http.client import READ_BYTES, HttpClient
 from pydrm.handlers.http.protocol import HEADER_BYTES_MAX, METADATA_BYTES_MAX, METADATA_LINES_MAX, HttpProtocol
 from pydrm.handlers.http.redirects import Request
 from pydrm.handlers.http.response import RequestFailed
-from tests.handlers.holds import attempts
+from tests.handlers.holds import lone_context
 from tests.handlers.net.conftest import run_scenario as run_scenario
 from tests.handlers.self_signed import SelfSigned
 from tests.support.waiting import PATIENCE_S, until
 
-HOLD = SimpleNamespace(_attempts=attempts(), valid=True, token=7, guard=lambda sock, shared: None)
+CONTEXT = lone_context()
 OK = b"HTTP/1.1 200 OK\r\n"
 CHUNKED = b"Transfer-Encoding: chunked\r\n\r\n"
 PROCESSING = b"HTTP/1.1 102 Processing\r\n\r\n"
@@ -52,11 +51,11 @@ class Exchange:
 
     def get(self, coding="gzip"):
         headers = {"Accept-Encoding": coding}
-        return self._client.send(HOLD, "GET", self._url, headers, None, timeout_s=PATIENCE_S, bytes_max=10**7)
+        return self._client.send(CONTEXT, "GET", self._url, headers, None, timeout_s=PATIENCE_S, bytes_max=10**7)
 
     def stream(self, coding="gzip"):
         request = Request("GET", self._url, {"Accept-Encoding": coding}, None)
-        return self._client.stream(HOLD, request, timeout_s=PATIENCE_S)
+        return self._client.stream(CONTEXT, request, timeout_s=PATIENCE_S)
 
     async def _serve(self, reader, writer):
         self.writers.append(writer)

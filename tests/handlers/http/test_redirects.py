@@ -1,7 +1,6 @@
 """The rules for redirects, and polls that follow them."""
 
 import asyncio
-from types import SimpleNamespace
 
 import pytest
 from aiohttp import web
@@ -12,6 +11,7 @@ from pydrm.handlers.http.conditional import url_digest
 from pydrm.handlers.http.redirects import Request, follow_redirects, redirected
 from pydrm.handlers.http.response import HttpResponse, RequestFailed
 from pydrm.testing.held.handle import Held
+from tests.handlers.holds import lone_context
 from tests.handlers.http_poll.inbox import Inbox
 from tests.handlers.http_server import says, site
 from tests.support.waiting import until
@@ -97,8 +97,7 @@ def chain(request: Request, responses: list[HttpResponse], validated_at: str = "
         sent.append(dict(hop.headers))
         return responses[len(sent) - 1] if len(sent) <= len(responses) else HttpResponse(200, {}, b"")
 
-    hold = SimpleNamespace(may_request=lambda: asyncio.sleep(0))
-    asyncio.run(follow_redirects(hold, request, send, has_certificate=False, validated_at=validated_at))
+    asyncio.run(follow_redirects(lone_context(), request, send, has_certificate=False, validated_at=validated_at))
     return sent
 
 

@@ -1,13 +1,13 @@
 """The error that ends a run after a failed connection."""
 
 from random import Random
-from types import SimpleNamespace
 
 import pytest
 
 from pydrm import Permanent, Reconnect
 from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.handlers.http.rejection import error_for
+from tests.handlers.holds import lone_context
 
 
 @pytest.mark.parametrize(
@@ -18,8 +18,9 @@ from pydrm.handlers.http.rejection import error_for
     ],
 )
 def test_hook_gets_another_chance_after_410_but_no_other_permanent_failure(attempt, expected):
-    hold = SimpleNamespace(_redact=str, last_checkpoint=5, _attempts=SimpleNamespace(last_failure=None))
+    context = lone_context()
+    context.position.resume_from(5)
 
-    error = error_for(attempt, hold, Random(0), has_hook=True)
+    error = error_for(attempt, context, Random(0), has_hook=True)
 
     assert (type(error), str(error)) == (expected, attempt.detail)

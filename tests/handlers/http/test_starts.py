@@ -16,8 +16,8 @@ from tests.handlers.webhook.deliveries import SECRET, dead, deliveries
 MANY = 6 * STARTS_MAX
 
 
-def hold(*, limited=False):
-    return SimpleNamespace(limited=limited, held_back=False)
+def context(*, limited=False):
+    return SimpleNamespace(budget=SimpleNamespace(is_limited=limited, in_cooldown=False))
 
 
 def hooks(url, **fields):
@@ -134,7 +134,7 @@ def test_request_under_a_rate_limit_goes_first_and_a_cancelled_one_is_skipped():
         starts, order = Starts(), []
 
         async def start(number):
-            await starts.turn(hold(limited=number == MANY - 1))
+            await starts.turn(context(limited=number == MANY - 1))
             order.append(number)
 
         tasks = [asyncio.create_task(start(number)) for number in range(MANY)]

@@ -10,23 +10,11 @@ from typing import Any
 
 import pytest
 
-from pydrm.agent.handles.interface.hold import context_of
 from pydrm.errors import Fenced
 from pydrm.handlers.net import dial as dialling
 from pydrm.handlers.net.dial import dial
-from tests.handlers.holds import attempts
+from tests.handlers.holds import lone_context
 from tests.handlers.silent import silence
-
-
-class Guard:
-    """A hold that notes its sockets."""
-
-    def __init__(self) -> None:
-        self.sockets: list[socket.socket] = []
-        self._attempts = attempts()
-
-    def guard(self, sock: socket.socket, *, shared: bool = False) -> None:
-        self.sockets.append(sock)
 
 
 @contextlib.contextmanager
@@ -49,13 +37,13 @@ def named(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("named")
 def test_unresponsive_address_gets_a_head_start_and_the_full_timeout() -> None:
     async def scenario(port: int) -> None:
-        hold: Any = Guard()
+        context = lone_context()
         began_s = time.monotonic()
-        with await dial(hold, "127.0.0.2,127.0.0.1", port, timeout_s=600) as sock:
+        with await dial(context, "127.0.0.2,127.0.0.1", port, timeout_s=600) as sock:
             assert 0.2 < time.monotonic() - began_s < 20
             assert sock.getpeername()[0] == "127.0.0.1"
             # Nothing is left of the other try.
-            assert [other.fileno() for other in hold.sockets] == [-1, sock.fileno()]
+            assert [other.fileno() for other in context.services.fence.sockets] == [-1, sock.fileno()]
 
     with listener("127.0.0.1") as port, silence("127.0.0.2", port):
         asyncio.run(scenario(port))
@@ -70,10 +58,10 @@ def test_a_refusal_is_reported_in_either_order(monkeypatch: pytest.MonkeyPatch, 
         raise ConnectionRefusedError if to[1][0] == "refuses" else OSError("network is unreachable")
 
     monkeypatch.setattr(dialling, "_connect", connect)
-    hold: Any = Guard()
+    context = lone_context()
 
     with pytest.raises(ConnectionRefusedError):
-        asyncio.run(dial(hold, host, 80, timeout_s=600))
+        asyncio.run(dial(context, host, 80, timeout_s=600))
 
 
 @pytest.mark.linux
@@ -82,11 +70,11 @@ def test_after_a_refusal_the_next_address_is_tried_at_once(monkeypatch: pytest.M
     monkeypatch.setattr(dialling, "HEAD_START_S", 60)
 
     async def scenario(port: int) -> None:
-        hold: Any = Guard()
-        with await asyncio.wait_for(dial(hold, "127.0.0.2,127.0.0.3,127.0.0.1", port, timeout_s=10), 5) as sock:
+        context = lone_context()
+        with await asyncio.wait_for(dial(context, "127.0.0.2,127.0.0.3,127.0.0.1", port, timeout_s=10), 5) as sock:
             assert sock.getpeername()[0] == "127.0.0.1"
         with pytest.raises(ConnectionRefusedError):
-            await dial(hold, "127.0.0.2,127.0.0.3", port, timeout_s=10)
+            await dial(context, "127.0.0.2,127.0.0.3", port, timeout_s=10)
 
     with listener("127.0.0.1") as port:
         asyncio.run(scenario(port))
@@ -98,10 +86,10 @@ def test_addresses_that_do_not_answer_are_named_after_the_timeout(monkeypatch: p
     monkeypatch.setattr(dialling, "HEAD_START_S", 0)  # the second address must have refused before the timeout
 
     async def scenario(port: int) -> None:
-        hold: Any = Guard()
+        context = lone_context()
         with pytest.raises(TimeoutError, match=r"no response from 127\.0\.0\.2 within 0\.4 s"):
-            await dial(hold, "127.0.0.2,127.0.0.3", port, timeout_s=0.4)
-        assert {sock.fileno() for sock in hold.sockets} == {-1}
+            await dial(context, "127.0.0.2,127.0.0.3", port, timeout_s=0.4)
+        assert {sock.fileno() for sock in context.services.fence.sockets} == {-1}
 
     with listener("127.0.0.1") as port, silence("127.0.0.2", port):
         asyncio.run(scenario(port))
@@ -114,8 +102,9 @@ def test_ended_hold_cancels_all_attempts() -> None:
         raise Fenced("over")
 
     async def scenario() -> None:
+        context = SimpleNamespace(lease=SimpleNamespace(guard=guard), attempts=lone_context().attempts)
         with pytest.raises(Fenced):
-            await dial(SimpleNamespace(guard=guard, _attempts=attempts()), "127.0.0.2,127.0.0.1", 1, timeout_s=10)  # type: ignore[arg-type]
+            await dial(context, "127.0.0.2,127.0.0.1", 1, timeout_s=10)
 
     asyncio.run(scenario())
 
@@ -130,21 +119,21 @@ def test_after_a_failure_the_hold_has_a_probe_for_the_same_address() -> None:
     """The probe needs no hold, and sends nothing."""
 
     async def scenario() -> None:
-        hold: Any = Guard()
+        context = lone_context()
         with socket.socket() as server:
             server.bind(("127.0.0.1", 0))
             with pytest.raises(ConnectionRefusedError):
-                await dial(hold, *server.getsockname(), timeout_s=10)
+                await dial(context, *server.getsockname(), timeout_s=10)
             with pytest.raises(ConnectionRefusedError):
-                await context_of(hold).attempts.probe()
+                await context.attempts.probe()
 
             server.listen()
-            await context_of(hold).attempts.probe()
+            await context.attempts.probe()
             with server.accept()[0] as accepted:
                 assert accepted.recv(1) == b""
-            assert len(hold.sockets) == 1
+            assert len(context.services.fence.sockets) == 1
 
-            with await dial(hold, *server.getsockname(), timeout_s=10):
-                assert context_of(hold).attempts.probe is None
+            with await dial(context, *server.getsockname(), timeout_s=10):
+                assert context.attempts.probe is None
 
     asyncio.run(scenario())

@@ -13,7 +13,7 @@ import pytest
 from redis import Redis
 
 from pydrm import RedisPubsub, RedisStream, ResourceManager
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.parts.lease import HoldLease
 from pydrm.handlers.redis import sentinel as discovery
 from tests.handlers.self_signed import SelfSigned
 from tests.sources.build import detail, manager
@@ -62,11 +62,11 @@ def url_of(server: Server) -> str:
 def test_both_kinds_follow_a_failover_through_guarded_sockets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     guarded: list[socket.socket] = []
     unguarded: list[Any] = []
-    guard, connect = Hold.guard, socket.socket.connect
+    guard, connect = HoldLease.guard, socket.socket.connect
 
-    def guarding(hold: Hold, sock: socket.socket, **options: Any) -> Any:
+    def guarding(lease: HoldLease, sock: socket.socket, **options: Any) -> Any:
         guarded.append(sock)
-        return guard(hold, sock, **options)
+        return guard(lease, sock, **options)
 
     def connecting(sock: socket.socket, to: Any) -> None:
         if not sock.getblocking() and sock.gettimeout() == 0 and sock not in guarded:
@@ -90,7 +90,7 @@ def test_both_kinds_follow_a_failover_through_guarded_sockets(tmp_path: Path, mo
 
         assert (app.entries[-3:], app.messages) == ([1, 2, 3], [1, 3])
 
-    monkeypatch.setattr(Hold, "guard", guarding)
+    monkeypatch.setattr(HoldLease, "guard", guarding)
     monkeypatch.setattr(socket.socket, "connect", connecting)
     with (
         redis_server(tmp_path / "a", "--repl-diskless-sync-delay", "0") as primary,

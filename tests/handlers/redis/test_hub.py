@@ -3,8 +3,6 @@
 import asyncio
 import random
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any
 
 import pytest
 
@@ -12,7 +10,7 @@ from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.fields.reader import FieldReader
 from pydrm.handlers.redis.hub import ChannelSubscription, PublishedMessage, QueuedBytes, RedisHub
 from pydrm.handlers.redis.server import ConnectionLost, RedisAddress
-from tests.handlers.holds import attempts
+from tests.handlers.holds import lone_context
 from tests.support.servers import redis_server
 
 
@@ -38,7 +36,7 @@ class HandClock:
         self._passes = asyncio.Event()
 
 
-HOLD: Any = SimpleNamespace(node="a", _attempts=attempts(), guard=lambda sock, shared: None)
+CONTEXT = lone_context()
 
 
 def hub(port: int, clock: HandClock) -> RedisHub:
@@ -58,7 +56,7 @@ def test_pending_commands_are_not_expected_on_the_next_connection(tmp_path: Path
         with redis_server(tmp_path) as server:
             clock = HandClock()
             subject, before, after = hub(server.port, clock), news(), news()
-            await subject.subscribe(before, before.topics, HOLD)
+            await subject.subscribe(before, before.topics, CONTEXT)
             await asyncio.to_thread(server.kill)
             with pytest.raises(ConnectionLost):
                 await before.next()
@@ -66,7 +64,7 @@ def test_pending_commands_are_not_expected_on_the_next_connection(tmp_path: Path
             clock.pass_by(10)
             await asyncio.sleep(0)
             await asyncio.to_thread(server.start)
-            await subject.subscribe(after, after.topics, HOLD)
+            await subject.subscribe(after, after.topics, CONTEXT)
 
             await subject.leave(after, graceful=True)
             await subject.close()
@@ -91,7 +89,7 @@ def test_a_malformed_reply_ends_the_connection_at_once(garbage: bytes) -> None:
 
         async with await asyncio.start_server(confirm_and_rave, "127.0.0.1", 0) as server:
             subject, subscription = hub(server.sockets[0].getsockname()[1], HandClock()), news()
-            await subject.subscribe(subscription, subscription.topics, HOLD)
+            await subject.subscribe(subscription, subscription.topics, CONTEXT)
 
             with pytest.raises(ConnectionLost):
                 await asyncio.wait_for(subscription.next(), 5)

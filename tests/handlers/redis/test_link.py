@@ -16,9 +16,9 @@ from tests.support.waiting import PATIENCE_S, assert_cancellable
 @pytest.mark.costly
 def test_cancellation_during_the_handshake_is_not_lost(tmp_path: Path) -> None:
     async def listen(port: int) -> None:
-        hold: Any = Mock()
+        context: Any = Mock()
         address = RedisAddress("127.0.0.1", port, secure=False, database=1, username="", password="")
-        link = await RedisLink.open(address, hold=hold, timeout_s=PATIENCE_S)
+        link = await RedisLink.open(address, context=context, timeout_s=PATIENCE_S)
         try:
             await link.read()
         finally:
@@ -36,7 +36,7 @@ def test_cancellation_during_the_handshake_is_not_lost(tmp_path: Path) -> None:
 def test_client_name_is_skipped_if_the_server_blocks_it(options, tmp_path):
     async def ping(port):
         address = RedisAddress("127.0.0.1", port, secure=False, database=1, username="", password="", client_name="ann")
-        link = await RedisLink.open(address, hold=Mock(), timeout_s=PATIENCE_S)
+        link = await RedisLink.open(address, context=Mock(), timeout_s=PATIENCE_S)
         try:
             return await link.request("PING", timeout_s=PATIENCE_S)
         finally:

@@ -6,14 +6,15 @@ import contextlib
 import pytest
 
 from pydrm import Resource, ResourceManager, Unavailable
+from pydrm.agent.handles.interface.hold import context_of
 
-registrations = pytest.mark.parametrize("register", ["on_send", "_on_send_built_in"])
+registrations = pytest.mark.parametrize("is_built_in", [False, True])
 
 
 @contextlib.asynccontextmanager
-async def holding(register, sender):
+async def holding(is_built_in, sender):
     async def handler(hold):
-        getattr(hold, register)(sender)
+        context_of(hold).connection.set_sender(sender, is_built_in=is_built_in)
         hold.ready()
         await asyncio.Event().wait()
 
@@ -26,7 +27,7 @@ async def holding(register, sender):
 
 
 @registrations
-def test_sender_is_cancelled_at_the_timeout(register):
+def test_sender_is_cancelled_at_the_timeout(is_built_in):
     stopped = []
 
     async def sender(data):
@@ -38,7 +39,7 @@ def test_sender_is_cancelled_at_the_timeout(register):
         return data
 
     async def scenario():
-        async with holding(register, sender) as drm:
+        async with holding(is_built_in, sender) as drm:
             with pytest.raises(Unavailable, match="the handler timed out; it is unknown") as unknown:
                 await drm.send("r", "hang", timeout=0.5)
 
@@ -54,7 +55,7 @@ def test_built_in_sender_needs_one_timer_and_no_loop_iteration(monkeypatch):
 
     async def scenario():
         loop, timers = asyncio.get_running_loop(), []
-        async with holding("_on_send_built_in", sender) as drm:
+        async with holding(True, sender) as drm:
             with monkeypatch.context() as patch:
                 call_at = loop.call_at
                 patch.setattr(loop, "call_at", lambda *a, **k: timers.append(call_at(*a, **k)) or timers[-1])

@@ -7,7 +7,7 @@ import pytest
 from aiohttp import web
 
 from pydrm import HttpPoll
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.parts.position import Position
 from pydrm.handlers.http_poll.position import PollPosition, following
 from tests.scenarios.built_in_kinds.cluster import with_cluster
 
@@ -359,13 +359,11 @@ async def test_former_host_gets_no_credentials_through_a_redirect(cluster):
 @pytest.mark.parametrize(("cursor", "saves"), [(None, 0), ("params", 1), ("link", 1)])
 @with_cluster
 async def test_upgrade_logs_nothing_and_only_saves_a_cursor_once(cluster, cursor, saves, monkeypatch):
-    feed, noted, note = Feed(), [], Hold.note_checkpoint
+    feed, noted, note = Feed(), [], Position.note
     drm, host = await cluster.start_node(feed.register), await cluster.serve_http(feed.respond)
     await feed.poll(drm, "http://{host}/delta", cursor, host=host)
     await as_saved_by_0_9_1(drm, **({"target": link_to(host, 3)} if cursor == "link" else {}))
-    monkeypatch.setattr(
-        Hold, "note_checkpoint", lambda *given, **options: (noted.append(given[1]), note(*given, **options))
-    )
+    monkeypatch.setattr(Position, "note", lambda *given, **options: (noted.append(given[1]), note(*given, **options)))
 
     await drm.resume("feed")
     await feed.watch()

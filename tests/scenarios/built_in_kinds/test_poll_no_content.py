@@ -6,7 +6,7 @@ import pytest
 from aiohttp import web
 
 from pydrm import HttpPoll
-from pydrm.agent.handles.interface.hold import Hold
+from pydrm.agent.handles.parts.position import Position
 from tests.scenarios.built_in_kinds.cluster import with_cluster
 from tests.scenarios.built_in_kinds.scripted_poll import Script
 
@@ -103,11 +103,11 @@ async def test_304_for_the_validators_of_a_204_needs_no_second_request(cluster):
 @with_cluster
 async def test_quiet_long_poll_gets_no_callback_and_saves_nothing(cluster, monkeypatch, headers):
     """Its server responds at once to a request without the current ETag."""
-    changes, saves, waits, note_checkpoint = [], [], [], Hold.note_checkpoint
+    changes, saves, waits, note_checkpoint = [], [], [], Position.note
 
-    def counted(hold, value, **options):
+    def counted(position, value, **options):
         saves.append(value)
-        note_checkpoint(hold, value, **options)
+        note_checkpoint(position, value, **options)
 
     async def respond(request):
         if request.headers.get("If-None-Match") != '"1"':
@@ -119,7 +119,7 @@ async def test_quiet_long_poll_gets_no_callback_and_saves_nothing(cluster, monke
     async def save(response):
         changes.append(response.data)
 
-    monkeypatch.setattr(Hold, "note_checkpoint", counted)
+    monkeypatch.setattr(Position, "note", counted)
     host, drm = await cluster.serve_http(respond), await cluster.start_node(lambda drm: drm.on_message(save))
     await drm.add(HttpPoll("p", url=f"http://{host}/", interval=0.1, decode="json", on_change=save))
     await asyncio.sleep(15)

@@ -17,6 +17,7 @@ import pytest
 from aiohttp import web
 
 from pydrm import HttpPoll, InvalidResource, Resource, ResourceManager
+from pydrm.agent.handles.interface.hold import context_of
 from pydrm.agent.handles.interface.secret_policy import SecretPolicy
 from pydrm.handlers.fields import secrets, template
 from pydrm.handlers.fields.route import Route
@@ -100,8 +101,8 @@ def unchecked_reads(monkeypatch):
     """Remove the second defence, and list the resource, source and name of each read."""
     reads = []
 
-    def policy_of(hold):
-        return SimpleNamespace(reference_problem=lambda *reference: reads.append((hold.resource, *reference)))
+    def policy_of(context):
+        return SimpleNamespace(reference_problem=lambda *reference: reads.append((context.resource, *reference)))
 
     monkeypatch.setattr(secrets, "policy_of", policy_of)
     return reads
@@ -303,7 +304,7 @@ async def test_redis_key_is_checked_outside_the_context_of_its_handler(cluster, 
 
     with pytest.raises(OSError, match="may not be read here"):
         await asyncio.create_task(
-            GuardedConnection(address, hold, timeout_s=1, shared=True)._connect(), context=Context()
+            GuardedConnection(address, context_of(hold), timeout_s=1, shared=True)._connect(), context=Context()
         )
 
 

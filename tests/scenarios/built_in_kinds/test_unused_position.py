@@ -215,7 +215,7 @@ async def test_checkpoint_waits_for_a_failed_message_if_a_hook_may_have_encoded_
     await feed.send([b'{"n": 4712}', b'{"n": 4713}'])
 
     await asyncio.sleep(5)
-    assert feed.handle.hold.last_checkpoint == checkpoint
+    assert feed.handle.context.hold.last_checkpoint == checkpoint
 
 
 async def logs_in(connect):

@@ -39,6 +39,10 @@ async def main(definition, checkpoint):
     requests, saved = [], asyncio.Queue()
     pydrm.Hold.last_checkpoint = property(lambda hold: checkpoint, lambda hold, value: None)
     pydrm.Hold.note_checkpoint = lambda hold, value: saved.put_nowait(value)
+    # Since 0.13.0, a built-in kind calls `Position` instead.
+    if (position := sys.modules.get("pydrm.agent.handles.parts.position")) is not None:
+        position.Position.read = lambda self: checkpoint
+        position.Position.note = lambda self, value: saved.put_nowait(value)
     server = await asyncio.start_server(reject, "127.0.0.1", 0)
     url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/"
     async with pydrm.ResourceManager(cluster="test", node="a", data_dir="data", lease_ttl=60) as drm:

@@ -424,7 +424,7 @@ def former_holder_of_a_source_writes(patch: pytest.MonkeyPatch) -> None:
         await asyncio.shield(asyncio.ensure_future(agree(self)))
 
     async def forget_if_held(self):
-        if self._hold.valid:
+        if self._context.lease.valid:
             await forget(self)
 
     def anybody(state, source):

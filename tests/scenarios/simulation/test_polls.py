@@ -122,7 +122,10 @@ def third_party(monkeypatch: pytest.MonkeyPatch) -> ThirdParty:
     async def claim_and_tell(self: Scheduler, how: Claim) -> bool:
         due_s = self._progress.position.due_s - EPOCH_S
         goes = await claim(self, how)
-        third_party.claims[self._hold.resource.id, self._hold.token] = (due_s, self._progress.position.due_s - EPOCH_S)
+        third_party.claims[self._context.resource.id, self._context.token] = (
+            due_s,
+            self._progress.position.due_s - EPOCH_S,
+        )
         return goes
 
     monkeypatch.setattr(Scheduler, "_claim", claim_and_tell)

@@ -18,8 +18,9 @@ import uvloop
 from pydrm import ConfigurationError, Fenced, Hold, Resource, ResourceManager
 from pydrm.agent.handles.app_code import guard_ports
 from pydrm.agent.handles.app_code.hooks import HoldHooks
+from pydrm.agent.handles.guarded import Guarded
 from pydrm.agent.handles.interface.kind import guarded_ports
-from pydrm.agent.handles.interface.secret_policy import Guarded, SecretPolicy
+from pydrm.agent.handles.interface.secret_policy import SecretPolicy
 from pydrm.handlers.custom import kind_of
 from pydrm.system.clock import SystemClock
 from pydrm.testing.held.handle import Held

@@ -79,6 +79,6 @@ def test_credential_inside_a_definition_is_redacted_and_other_text_is_kept(field
     async def scenario() -> str:
         held = Held(SlowToClose(), Resource("r", kind="custom", **fields))
         await held.end_lease()
-        return without_secrets(held.hold, f"the key {KEY} has expired")
+        return without_secrets(held.context, f"the key {KEY} has expired")
 
     assert asyncio.run(scenario()) == "the key {redacted} has expired"

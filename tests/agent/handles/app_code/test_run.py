@@ -11,6 +11,7 @@ from pydrm import ConfigurationError, Elsewhere, Message, Permanent, Reconnect, 
 from pydrm.agent.handles.app_code.hooks import HoldHooks
 from pydrm.agent.handles.app_code.run import CURRENT_CALL, AppFailed, AtRelease, HandlerFailed, run_app
 from pydrm.agent.handles.handle import OPENING_S, Handle
+from pydrm.agent.handles.interface.hold import context_of
 from pydrm.agent.handles.outcomes.failure import FailedAttempt, Origin
 from pydrm.agent.handles.outcomes.progress import SHORT_SESSION_S
 from pydrm.agent.handles.work.calls import NotCalled
@@ -45,7 +46,7 @@ async def test_unexpected_exception_becomes_a_failed_attempt(function):
     _, handle = await start()
 
     with pytest.raises(AppFailed, match=r"^hook failed: \w+.* \(line \d+ of test_run.py\)$") as failed:
-        await run_app(handle.hold, "hook", function)
+        await run_app(handle.context, "hook", function)
 
     assert FailedAttempt.of(failed.value).origin is Origin.APP
 
@@ -54,10 +55,10 @@ async def test_unexpected_exception_becomes_a_failed_attempt(function):
 @in_virtual_time
 async def test_handler_errors_keep_their_type_and_are_redacted(error):
     _, handle = await start()
-    handle.hold.secret("hunter2")
+    handle.context.hold.secret("hunter2")
 
     with pytest.raises(error, match=r"^wrong password \{redacted\}$") as failed:
-        await run_app(handle.hold, "hook", raising(error("wrong password hunter2")))
+        await run_app(handle.context, "hook", raising(error("wrong password hunter2")))
 
     assert FailedAttempt.of(failed.value).origin is Origin.APP
 
@@ -130,7 +131,7 @@ async def test_longest_delay_or_first_failure_of_a_task_group_counts(errors, cou
     _, handle = await start()
 
     with pytest.raises((Temporary, Permanent), match=f"^{counts}$"):
-        await run_app(handle.hold, "hook", in_task_group(*map(raising, errors)), handle.hold, is_hook=True)
+        await run_app(handle.context, "hook", in_task_group(*map(raising, errors)), handle.context.hold, is_hook=True)
 
 
 @pytest.mark.parametrize("error", [Temporary, Unavailable])
@@ -141,7 +142,14 @@ async def test_task_group_of_a_callback_may_ask_for_redelivery(error):
     callback = in_task_group(raising(Permanent("unknown recipient")), raising(error("no quorum")))
 
     with pytest.raises(error):
-        await MessageCall(callback, Message(1, handle.hold), Counts(), logging.getLogger(), let_through=(error,)).run()
+        await MessageCall(
+            callback,
+            Message(1, handle.context.hold),
+            handle.context,
+            Counts(),
+            logging.getLogger(),
+            let_through=(error,),
+        ).run()
 
 
 def test_bug_beside_reconnect_in_a_task_group_is_logged(caplog):
@@ -172,10 +180,10 @@ class Frozen(Temporary):
 @in_virtual_time
 async def test_subclass_of_a_handler_error_is_described_and_redacted(error, delay_s):
     _, handle = await start()
-    handle.hold.secret("hunter2")
+    handle.context.hold.secret("hunter2")
 
     with pytest.raises(Temporary, match=r"^wrong password \{redacted\}$") as failed:
-        await run_app(handle.hold, "on_released", raising(error), at_release=AtRelease.CLEANUP)
+        await run_app(handle.context, "on_released", raising(error), at_release=AtRelease.CLEANUP)
 
     attempt = FailedAttempt.of(failed.value)
     fault = Fault(Origin.APP, "an internal error occurred", is_delayed=bool(delay_s))
@@ -203,7 +211,9 @@ async def test_hook_may_name_the_third_party():
     _, handle = await start()
 
     with pytest.raises(Permanent) as failed:
-        await run_app(handle.hold, "hook", raising(Permanent("invalid_grant", origin="third_party", cause="revoked")))
+        await run_app(
+            handle.context, "hook", raising(Permanent("invalid_grant", origin="third_party", cause="revoked"))
+        )
 
     assert FailedAttempt.of(failed.value).fault == Fault(Origin.THIRD_PARTY, "revoked")
 
@@ -212,14 +222,14 @@ async def test_hook_may_name_the_third_party():
 async def test_log_context_is_set_during_the_call_only():
     _, handle = await start()
 
-    assert (await run_app(handle.hold, "hook", log_context))["resource"] == "r"
+    assert (await run_app(handle.context, "hook", log_context))["resource"] == "r"
     assert log_context() == {}
 
 
 @in_virtual_time
 async def test_hang_is_shown_until_the_timeout():
     cluster, handle = await start()
-    call = asyncio.create_task(run_app(handle.hold, "hook", forever, timeout_s=30))
+    call = asyncio.create_task(run_app(handle.context, "hook", forever, timeout_s=30))
 
     await until(lambda: cluster.claim("r").detail == "hook has been running for more than 10 s")
     with pytest.raises(AppFailed, match="hook timed out after 30 s"):
@@ -238,7 +248,7 @@ async def test_stuck_resource_names_the_hook():
 
     async def script(hold):
         hold.ready()
-        await run_app(hold, "on_connect 'login'", ignore_cancellation)
+        await run_app(context_of(hold), "on_connect 'login'", ignore_cancellation)
 
     _, handle = await start(script)
     ending = asyncio.create_task(handle.end(1))
@@ -253,18 +263,18 @@ async def test_stuck_resource_names_the_hook():
 @in_virtual_time
 async def test_release_finishes_running_calls_and_starts_none():
     cluster, handle = await start()
-    hold, log = handle.hold, []
-    calls = [handle.spawn(run_app(hold, "sender", asyncio.sleep, seconds, "sent")) for seconds in (5, 15)]
-    reading = handle.spawn(run_app(hold, "fetch", forever, at_release=AtRelease.CANCEL))
+    hold, log = handle.context.hold, []
+    calls = [handle.spawn(run_app(context_of(hold), "sender", asyncio.sleep, seconds, "sent")) for seconds in (5, 15)]
+    reading = handle.spawn(run_app(context_of(hold), "fetch", forever, at_release=AtRelease.CANCEL))
     cluster.remove("r")
 
     await until(lambda: cluster.claim("r").detail == "waiting for sender to finish")
     with pytest.raises(Releasing):
-        await run_app(hold, "sender", log.append, "during")
+        await run_app(context_of(hold), "sender", log.append, "during")
     await until(cluster.released)
     with pytest.raises(NotCalled):
-        await run_app(hold, "sender", log.append, "after")
-    await run_app(hold, "close", log.append, "cleanup", at_release=AtRelease.CLEANUP)
+        await run_app(context_of(hold), "sender", log.append, "after")
+    await run_app(context_of(hold), "close", log.append, "cleanup", at_release=AtRelease.CLEANUP)
 
     assert ([call.result() for call in calls], reading.cancelled(), log) == (["sent", "sent"], True, ["cleanup"])
 
@@ -282,11 +292,11 @@ async def test_sender_still_gets_its_response_during_a_release():
         hold.ready()
         for number in range(1, 99):
             await asyncio.sleep(1)
-            await MessageCall(callback, Message(number, hold), Counts(), logging.getLogger()).run()
+            await MessageCall(callback, Message(number, hold), context_of(hold), Counts(), logging.getLogger()).run()
 
     cluster, handle = await start(script)
     await until(lambda: delivered)
-    send = handle.spawn(run_app(handle.hold, "sender", responded.wait))
+    send = handle.spawn(run_app(handle.context, "sender", responded.wait))
 
     cluster.remove("r")
 
@@ -307,11 +317,11 @@ async def test_handle_stays_fenced_until_its_tasks_have_ended(ending):
             await asyncio.sleep(0.1)
             fenced_while_closing.append(handle.token in fence.tokens())
 
-    handle.spawn(run_app(handle.hold, "sender", sender))
+    handle.spawn(run_app(handle.context, "sender", sender))
     await asyncio.sleep(1)
     getattr(cluster, ending)("r")
 
-    await until(lambda: handle.hold is None)
+    await until(lambda: handle.context is None)
     assert fenced_while_closing == [True] and handle.token not in fence.tokens()
 
 
@@ -349,10 +359,10 @@ async def test_force_close_still_waits_for_a_sender_that_is_stopping():
 @in_virtual_time
 async def test_failure_of_a_handler_is_described_redacted_and_logged(function, cause, is_bug, caplog):
     _, handle = await start()
-    handle.hold.secret("hunter2")
+    handle.context.hold.secret("hunter2")
 
     with pytest.raises(HandlerFailed) as failed:
-        await run_app(handle.hold, "the handler", function, is_handler=True)
+        await run_app(handle.context, "the handler", function, is_handler=True)
 
     assert (failed.value.attempt.detail, failed.value.attempt.origin) == (cause, Origin.UNKNOWN)
     assert ("the handler raised" in caplog.text) == is_bug and "hunter2" not in caplog.text
@@ -363,7 +373,7 @@ async def test_handler_is_not_timed_like_a_hook():
     seen = []
 
     async def script(hold):
-        await run_app(hold, "hook", int)
+        await run_app(context_of(hold), "hook", int)
         seen.append((CURRENT_CALL.get(), log_context()["resource"]))
         await stay_open(hold)
 
@@ -377,7 +387,7 @@ async def test_handler_is_not_timed_like_a_hook():
 def test_exit_on_the_loop_ends_the_app_and_names_the_resource(label, caplog):
     async def scenario():
         exits = raising(SystemExit(3))
-        await start(exits if label == "the handler" else lambda hold: run_app(hold, label, exits))
+        await start(exits if label == "the handler" else lambda hold: run_app(context_of(hold), label, exits))
         await asyncio.sleep(1)
 
     with pytest.raises(SystemExit):
@@ -479,7 +489,7 @@ async def test_reconnector_waits_for_a_sender_within_drain_timeout(send_s, has_f
     seen = []
     _, handle = await start(logged_runs([], reconnector=lambda why: seen.append(send.done())))
     await until(lambda: handle.works)
-    send = handle.spawn(run_app(handle.hold, "sender", asyncio.sleep, send_s))
+    send = handle.spawn(run_app(handle.context, "sender", asyncio.sleep, send_s))
 
     handle.reconnect()
 
@@ -491,12 +501,12 @@ async def test_reconnector_waits_for_a_sender_within_drain_timeout(send_s, has_f
 async def test_restart_waits_for_running_calls_and_later_ones_work():
     _, handle = await start(logged_runs(log := []))
     await until(lambda: handle.works)
-    send = handle.spawn(run_app(handle.hold, "sender", asyncio.sleep, 8, "sent"))
+    send = handle.spawn(run_app(handle.context, "sender", asyncio.sleep, 8, "sent"))
 
     handle.reconnect()
 
     await until(lambda: log.count("begins") == 2 and handle.works)
-    assert send.result() == await run_app(handle.hold, "sender", lambda: "sent")
+    assert send.result() == await run_app(handle.context, "sender", lambda: "sent")
 
 
 @in_virtual_time
@@ -528,7 +538,7 @@ async def test_release_while_a_restart_waits_for_a_sender_cancels_the_handler_on
     """The release stops waiting first, and the sender returns while the handler is closing."""
     _, handle = await start(logged_runs(log := []))
     await until(lambda: handle.works)
-    handle.spawn(run_app(handle.hold, "sender", asyncio.sleep, 1.3))
+    handle.spawn(run_app(handle.context, "sender", asyncio.sleep, 1.3))
     handle.reconnect()
     await asyncio.sleep(0.1)
 
@@ -544,7 +554,7 @@ async def test_reconnect_restarts_a_handler_that_is_opening_only_if_its_hook_han
 
     async def script(hold):
         begun.append(hold.token)
-        await run_app(hold, "on_connect", asyncio.sleep, hook_s if len(begun) == 1 else 0, is_hook=True)
+        await run_app(context_of(hold), "on_connect", asyncio.sleep, hook_s if len(begun) == 1 else 0, is_hook=True)
         await forever()
 
     _, handle = await start(script)
@@ -572,7 +582,7 @@ async def restart_with(error, *, while_draining):
     _, handle = await start(script)
     await until(lambda: handle.works)
     if while_draining:
-        handle.spawn(run_app(handle.hold, "sender", asyncio.sleep, 8))
+        handle.spawn(run_app(handle.context, "sender", asyncio.sleep, 8))
     handle.reconnect()
     await asyncio.sleep(30)
     return handle, runs
@@ -689,7 +699,7 @@ async def test_cancellation_stays_pending_after_a_hook_that_it_has_interrupted(i
 
     async def script(hold):
         try:
-            await run_app(hold, "hook", hook, at_release=AtRelease.CANCEL)
+            await run_app(context_of(hold), "hook", hook, at_release=AtRelease.CANCEL)
         finally:
             pending.append(asyncio.current_task().cancelling())
 

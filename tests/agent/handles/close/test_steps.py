@@ -145,5 +145,5 @@ async def test_agent_offers_no_closing_handle():
     cluster.remove("r")
     await asyncio.sleep(0.1)
 
-    assert handle.hold.valid
+    assert handle.context.hold.valid
     assert cluster.nodes["a"].agent.handle("r", handle.token) is None

@@ -5,6 +5,7 @@ import socket
 import pytest
 
 from pydrm.agent.checkpoints.waiters import Waiter
+from pydrm.agent.handles.interface.context import HoldContext, HoldServices
 from pydrm.agent.handles.interface.hold import Hold, context_of
 from pydrm.agent.lease.fence import Fence
 from pydrm.agent.lease.lease import Lease
@@ -54,16 +55,8 @@ class Scenario:
         self.owner = Owner()
         self.told = self.owner.told
         self.fence.opened(7, 3, guarded=True)
-        self.hold = Hold(
-            Resource("r1", kind="mqtt"),
-            7,
-            "a",
-            3,
-            lease=self.lease,
-            fence=self.fence,
-            clock=self.clock,
-            owner=self.owner,
-        )
+        services = HoldServices("a", self.lease, self.fence, self.clock)
+        self.hold = HoldContext(Resource("r1", kind="mqtt"), 7, 3, services, self.owner).hold
 
 
 def is_shut(sock: socket.socket) -> bool:

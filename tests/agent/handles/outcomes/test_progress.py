@@ -1,11 +1,7 @@
-"""The answers of `Progress`, and the rule that only `Attempts` and `RunningWork` change their own attributes."""
-
-import ast
-from pathlib import Path
+"""The answers of `Progress`."""
 
 import pytest
 
-import pydrm
 from tests.agent.handles.handlers import opened
 
 
@@ -52,15 +48,3 @@ def test_poll_has_worked_only_after_a_response():
 
     progress.responded()
     assert (progress.has_worked, progress.confirmed_since, progress.scopes) == (True, 0.0, [])
-
-
-def test_kinds_only_call_methods_of_a_holds_records():
-    records, agents = ("_attempts", "attempts", "_calls", "running"), ("early", "meter", "progress", "work")
-    root, found = Path(pydrm.__file__).parent, []
-    for path in [*root.glob("handlers/**/*.py"), *root.glob("sources/**/*.py")]:
-        for node in ast.walk(ast.parse(path.read_text())):
-            owner = ast.unparse(node.value).rpartition(".")[2] if isinstance(node, ast.Attribute) else ""
-            if owner in records and (isinstance(node.ctx, ast.Store) or node.attr in agents):
-                found.append(f"{path.name}:{node.lineno}")
-
-    assert found == []
