@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from types import FrameType
 
 import msgspec
+from msgspec.structs import replace
 
 from pydrm.core.commands.budgets import (
     EndHoldback,
@@ -38,6 +39,7 @@ from pydrm.core.commands.request import Command, Request, RequestId
 from pydrm.core.commands.resources import AddResources, ForceRelease, Place, RemoveResources
 from pydrm.core.commands.settings import Form
 from pydrm.core.decide.placement.placement import unfinished
+from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.core.invariants import check
 from pydrm.core.machine import Outcome, apply
 from pydrm.core.sections import Section
@@ -255,6 +257,17 @@ def cluster(*names: str, resources: Iterable[str] = (), checked: bool = True, **
     built.apply(Form("orders", VOTERS, LEASE_TTL_MS))
     for number, name in enumerate(names, start=1):
         built.apply(join(name, nonce=f"boot-{number}", directory=f"disk-{name}"))
+    if resources:
+        built.apply(add(*resources, **definition))
+    return built
+
+
+def current_cluster(*names: str, resources: Iterable[str] = (), checked: bool = True, **definition: object) -> Cluster:
+    """Like `cluster`, which stays at protocol 1, but at the current one. Use this for the layers above `core`."""
+    built = cluster(checked=checked)
+    built.state.set_settings(replace(built.state.settings, protocol=PROTOCOL))
+    for number, name in enumerate(names, start=1):
+        built.apply(replace(join(name, nonce=f"boot-{number}", directory=f"disk-{name}"), protocol=PROTOCOL))
     if resources:
         built.apply(add(*resources, **definition))
     return built

@@ -22,7 +22,7 @@ from pydrm.sources.options import SourceOptions
 from pydrm.sources.sync import SourceKind
 from pydrm.system.clock import SystemClock
 from pydrm.testing.held.handle import Held
-from tests.core.build import Cluster, cluster
+from tests.core.build import Cluster, current_cluster
 from tests.sources.build import entry
 
 
@@ -104,7 +104,7 @@ def feed(**fields: Any) -> Resource:
 
 def fed(*answers: Sequence[Any] | Exception, **fields: Any) -> tuple[Cluster, Reach, Scripted, Held]:
     """Return a source held by node a in a cluster of two, on the running loop."""
-    machine = cluster("a", "b", checked=False)
+    machine = current_cluster("a", "b", checked=False)
     resource = feed(**fields)
     machine.do(AddResources((definition_of(resource),)))
     reach, script = Reach(machine), Scripted(*answers)

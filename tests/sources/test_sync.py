@@ -21,7 +21,7 @@ from pydrm.sources.http.origin import HttpOrigin
 from pydrm.system.clock import SystemClock
 from pydrm.system.incremental_free import PART_MAX
 from pydrm.testing.held.handle import Held
-from tests.core.build import cluster
+from tests.core.build import current_cluster
 from tests.core.timed_cluster import timed_cluster
 from tests.sources.build import entry, run_scenario
 from tests.sources.scripted import Reach, Scripted, entries, fed, feed, kind, there, under_management
@@ -170,7 +170,7 @@ def test_hanging_fetch_is_aborted_at_lease_expiry() -> None:
 
         async with await asyncio.start_server(hang, "127.0.0.1", 0) as server:
             port = server.sockets[0].getsockname()[1]
-            machine = cluster("a", checked=False)
+            machine = current_cluster("a", checked=False)
             resource = Resource("feed", kind="source.http", url=f"http://127.0.0.1:{port}/")
             machine.do(AddResources((definition_of(resource),)))
             reach = Reach(machine)
@@ -205,7 +205,7 @@ def test_partly_applied_list_is_rewritten_after_being_reverted() -> None:
     """The server is back at the former list, but the cluster has some changes of the one in between."""
 
     async def scenario() -> None:
-        machine = cluster("a", "b", checked=False)
+        machine = current_cluster("a", "b", checked=False)
         resource = feed()
         machine.do(AddResources((definition_of(resource),)))
         before = [entry("r1"), entry("r2"), entry("r3")]

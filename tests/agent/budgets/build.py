@@ -5,7 +5,7 @@ from typing import Any
 from pydrm.agent.budgets.limiter import Limiter
 from pydrm.agent.budgets.shares import Shares
 from tests.agent.agent_cluster import local_node
-from tests.core.build import Cluster, cluster
+from tests.core.build import Cluster, current_cluster
 
 API = "api.example.com"
 
@@ -26,7 +26,7 @@ class Clock:
 
 def limiter(clock: Clock, machine: Cluster | None = None, seed: int = 7, **options: Any) -> Limiter:
     return Limiter(
-        local_node(machine or cluster("a"), clock, seed),
+        local_node(machine or current_cluster("a"), clock, seed),
         Shares("a"),
         on_wait=lambda token: False,
         on_resume=lambda token: None,
