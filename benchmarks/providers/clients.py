@@ -8,7 +8,7 @@ from benchmarks.providers.case import Case, Status
 from benchmarks.providers.provider import Provider
 from pydrm import HttpPoll, ResourceManager, Webhook, Websocket
 from pydrm.errors import DrmError
-from tests.scenarios.rate_limits.clients import Naive
+from tests.scenarios.rate_limits.naive import Naive
 from tests.scenarios.rate_limits.provider import HOST, now
 from tests.support.virtual_time import VirtualHost, VirtualTime
 

@@ -26,7 +26,7 @@ from benchmarks.providers import shortcuts
 from benchmarks.providers.case import LONG_POLL_WAIT_S, Case
 from benchmarks.providers.clients import Cluster, EagerNaive
 from benchmarks.providers.provider import Provider, Result
-from tests.scenarios.rate_limits.clients import LEASE_TTL_S, wait_while
+from tests.scenarios.rate_limits.naive import LEASE_TTL_S, wait_while
 from tests.scenarios.rate_limits.provider import now
 from tests.support.virtual_time import VirtualTime
 

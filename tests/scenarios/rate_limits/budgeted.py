@@ -16,7 +16,7 @@ from unittest import mock
 from benchmarks.providers import shortcuts
 from benchmarks.providers.case import Case
 from pydrm import HttpPoll, ResourceManager, Websocket
-from tests.scenarios.rate_limits.clients import wait_while
+from tests.scenarios.rate_limits.naive import wait_while
 from tests.scenarios.rate_limits.provider import HOST, Meter, now
 from tests.support.virtual_time import VirtualHost, VirtualTime
 

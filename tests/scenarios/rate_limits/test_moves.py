@@ -15,7 +15,8 @@ from pydrm.core.commands.handles import Postpone
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.records.assignments import Phase
 from tests.scenarios.docs.pages import blocks
-from tests.scenarios.rate_limits.clients import DRAIN_TIMEOUT_S, Nodes, wait_while
+from tests.scenarios.rate_limits.clients import DRAIN_TIMEOUT_S, Nodes
+from tests.scenarios.rate_limits.naive import wait_while
 from tests.scenarios.rate_limits.provider import HOST, Bucket, Customers, Outage, Provider, now
 from tests.scenarios.rate_limits.trial import Trial, deploy, open_all, rebalance, settle
 

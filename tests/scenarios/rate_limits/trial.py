@@ -12,7 +12,8 @@ from dataclasses import dataclass, field
 from random import Random
 
 from tests.agent.agent_cluster import VirtualLoop
-from tests.scenarios.rate_limits.clients import EVEN_AFTER_S, Agents, Nodes, wait_while
+from tests.scenarios.rate_limits.clients import EVEN_AFTER_S, Agents, Nodes
+from tests.scenarios.rate_limits.naive import wait_while
 from tests.scenarios.rate_limits.provider import Provider, now
 from tests.support.virtual_time import VirtualTime
 
