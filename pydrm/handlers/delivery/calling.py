@@ -103,7 +103,7 @@ class MessageCall(Invocation):
         if context.closing.has_begun and not self.starts_during_close(is_retry=False):
             await until_cancelled()
         if self.batch is None and not self.continues:
-            context.attempts.received(self.counts.now())
+            context.attempts.meter.record(self.counts.now())
         raise Buffered(buffer.add(self))
 
     def _leave_to_buffer(self, failed: FailedCall) -> NoReturn:

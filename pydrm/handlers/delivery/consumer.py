@@ -51,6 +51,7 @@ class Consumer[T, M: Message](ABC):
         "_context",
         "_counts",
         "_has_checked_path",
+        "_hold",
         "_position_path",
         "_received_position",
         "_skipped_at",
@@ -70,6 +71,8 @@ class Consumer[T, M: Message](ABC):
         position_path: PositionFinder | None = None,
     ) -> None:
         self._context = context
+        # For the subclass's messages, each of which would otherwise call the property.
+        self._hold = context.hold
         self._callback = callback
         self._counts = counts
         self._position_path = position_path

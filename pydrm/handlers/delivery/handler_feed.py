@@ -90,6 +90,7 @@ class HandlerFeed(Feed):
         self._callbacks = callbacks
         self._counts = counts
         self._context = context
+        self._hold = context.hold
         self._handle = handle
         self._loop = asyncio.get_running_loop()
         self._waiting = CallQueue(context.calls)
@@ -324,7 +325,7 @@ class HandlerFeed(Feed):
                 self._count_lost(1, overflows=False)
             raise Permanent("a callback cannot deliver a message, because that would wait for the callback itself")
 
-        message = Message(data, self._context.hold, connection=self)
+        message = Message(data, self._hold, connection=self)
         one = HandlerMessage(callback, message, redelivered, caller, self._loop.create_future())
         if self._awaited or self._current is not None:
             self._has_overlapped = True
@@ -424,7 +425,7 @@ class HandlerFeed(Feed):
         self._waiting.call_begins()
         self._begun += 1
         began_at = self._counts.now()
-        self._context.attempts.received(began_at)
+        self._context.attempts.meter.record(began_at)
         outer_context = _enter_callback(self._context, one)
         try:
             await self._run_callback(one)

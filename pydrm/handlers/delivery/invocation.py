@@ -103,11 +103,11 @@ class Invocation(msgspec.Struct):
     async def attempt(self, is_retry: bool = False) -> FailedCall | None:
         """Call the callback once, and return its failure, if any. Raises Fenced, or an error of `let_through`."""
         callback, counts, context = self.callback, self.counts, self.context
-        calls = context.calls
+        lease, calls = context.lease, context.calls
         if callback is None:
-            if not context.lease.valid:
+            if not lease.valid:
                 raise late(context, counts)
-            context.attempts.received(counts.now())
+            context.attempts.meter.record(counts.now())
             context.attempts.worked(CALLBACK_SCOPES)
             return None
 
@@ -127,7 +127,7 @@ class Invocation(msgspec.Struct):
             current_repeat.set(repeat)
             asyncio.get_running_loop().call_soon(repeat.note_wait)
         elif self.batch is None and not self.continues:
-            context.attempts.received(now)
+            context.attempts.meter.record(now)
         # When the connection is lost and `reconnect` was called, a retry gets this one more chance.
         is_last = is_retry and context.inbox.feed.ends_retries
         # Setting the variable is a large part of a message's cost, so a list that is still empty is used again.
@@ -136,9 +136,9 @@ class Invocation(msgspec.Struct):
             lost_sends.set(lost := [])
 
         # Check as late as possible: a process frozen after this check resumes with a stale fencing token.
-        context.lease.call_begins()
-        if not context.lease.valid:
-            context.lease.call_ends()
+        lease.call_begins()
+        if not lease.valid:
+            lease.call_ends()
             raise late(context, counts)
         cancellations = calls.begin(now, repeat)
         try:
@@ -168,7 +168,7 @@ class Invocation(msgspec.Struct):
             now = counts.now()
             counts.callback_seconds.record(now - calls.callback_began_at)
             calls.end(now)
-            context.lease.call_ends()
+            lease.call_ends()
             if repeat is not None:
                 self.did_work = repeat.did_work
 

@@ -111,7 +111,7 @@ class CheckedNode:
             handle.progress.opened()
 
     def note_message(self, resource):
-        self._handles[resource].context.attempts.received(LoopClock().now())
+        self._handles[resource].context.attempts.note_message()
 
     def give_up(self, *resources, then=Condition.OPEN, has_probe=False, lacks_files=False, again=False, **failure):
         """Fail to open *resources*, which "b" *then* reports. With *again*, they haven't worked since the last time."""

@@ -48,7 +48,8 @@ class Attempts:
         earlier_failures: The failures on the nodes that gave the resource up, until the backoff includes them.
         refreshes: The `refresh` calls that wait for a source or a poll, or None.
         send_test: Only for the agent. Set during `serving_tests`.
-        early, meter, progress, work: Only for the agent.
+        meter: Not for kinds. `handlers/delivery` counts each message here directly, which saves it a call.
+        early, progress, work: Only for the agent.
         probe: Only for the agent. Repeats the last connection attempt, unless it succeeded.
         is_replaced: Only for the agent. Whether `Hold.reconnect` was called during this run, whose end then says
             nothing about the resource.
@@ -225,10 +226,6 @@ class Attempts:
     def note_message(self, count: int = 1) -> None:
         """Count messages, responses or deliveries."""
         self.meter.record(self._clock.now(), count)
-
-    def received(self, now: float) -> None:
-        """Like `note_message`, for a caller that has just read the clock."""
-        self.meter.record(now)
 
     def record_backlog(self, count: int | None) -> None:
         """Record how many messages wait, including those at the server; None if that is unknown."""
