@@ -81,7 +81,7 @@ class _Network:
 
     async def send(
         self,
-        hold: object,
+        context: object,
         method: str,
         url: str,
         headers: Mapping[str, str],
@@ -101,7 +101,7 @@ class _Network:
             raise RequestFailed(status, sent=status == "reset", network_error=_ERRORS[status]())
         return HttpResponse(status, CIMultiDict({"Content-Length": "2", **_headers(retry_after)}), b"{}", url)
 
-    async def connect(self, hold: object, endpoint: Any) -> _Connection:
+    async def connect(self, context: object, endpoint: Any) -> _Connection:
         name, sender, _ = identify(endpoint.url, endpoint.headers)
         status, retry_after = await self._provider.request(name, sender)
         if status in _ERRORS:

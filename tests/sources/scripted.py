@@ -79,7 +79,7 @@ class Scripted:
     def check(self, resource: Resource) -> SourceOptions:
         return SourceOptions.read(FieldReader(resource), poll_s=0.01)
 
-    def fetcher(self, hold: object) -> Fetcher:
+    def fetcher(self, context: object) -> Fetcher:
         return self
 
     async def open(self, api: Api) -> None: ...

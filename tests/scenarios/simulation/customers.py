@@ -11,6 +11,7 @@ from typing import Any
 import attrs
 
 from pydrm import Hold, OutgoingRequest, Resource, ResourceManager, Temporary
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.agent.handles.interface.hold import context_of
 from pydrm.agent.handles.outcomes.failure import FailedAttempt
 from pydrm.core.decide.placement.rebalance_delay import impaired
@@ -136,24 +137,25 @@ class Customers(SimulatedCluster):
         # Due times need clocks that agree.
         host.clock.wall = lambda: 1_800_000_000.0 + self.scheduler.now
 
-        async def post(hold: Hold, post: Post) -> Reply:
+        async def post(context: HoldContext, post: Post) -> Reply:
             try:
-                return await self._serve(hold, host)
+                return await self._serve(context, host)
             except ConnectionError as error:
                 raise RequestFailed(str(error), sent=False) from None
 
-        async def send(hold: Hold, *request: object, **options: object) -> HttpResponse:
+        async def send(context: HoldContext, *request: object, **options: object) -> HttpResponse:
             try:
-                reply = await self._serve(hold, host)
+                reply = await self._serve(context, host)
             except ConnectionError as error:
                 raise RequestFailed(str(error), sent=False) from None
             return HttpResponse(reply.status, reply.headers, b"")
 
         async def feed(hold: Hold) -> None:
-            reply = await self._serve(hold, host)
+            context = context_of(hold)
+            reply = await self._serve(context, host)
             if reply.status != 200:
                 failure = failed_response(f"HTTP status {reply.status}", reply, host.clock)
-                raise failure.attach(Temporary(failure.detail, delay=context_of(hold).attempts.failed(failure)))
+                raise failure.attach(Temporary(failure.detail, delay=context.attempts.failed(failure)))
             hold.ready()
             await asyncio.sleep(INTERVAL_S)
             # Described as a built-in kind does. Otherwise this would be a handler that keeps raising after `ready`.
@@ -161,7 +163,7 @@ class Customers(SimulatedCluster):
 
         @manager.on_request("credentials")
         async def credentials(request: OutgoingRequest) -> None:
-            if host.name in self.without_database or self._customer_of(request.hold).fault is Fault.HOOK_FAILS:
+            if host.name in self.without_database or self._customer_of(request.resource).fault is Fault.HOOK_FAILS:
                 raise ConnectionError("the database is unavailable")
 
         transport = SimpleNamespace(post=post, send=send, route=DIRECT, close=partial(asyncio.sleep, 0))
@@ -172,20 +174,20 @@ class Customers(SimulatedCluster):
     def _emit(self, topic: str) -> None:
         self._send("a", "publish", lambda manager: manager.publish(topic, {}))
 
-    def _customer_of(self, hold: Hold) -> Customer:
-        return self.customers[hold.resource.id.partition("-")[0]]
+    def _customer_of(self, resource: Resource) -> Customer:
+        return self.customers[resource.id.partition("-")[0]]
 
-    async def _serve(self, hold: Hold, host: SimHost) -> Reply:
-        customer = self._customer_of(hold)
+    async def _serve(self, context: HoldContext, host: SimHost) -> Reply:
+        customer = self._customer_of(context.resource)
 
         async def connect() -> None:
             await self.third_party.leave(host)
             await customer.connect(host.name)
 
-        context_of(hold).attempts.connecting(connect)
+        context.attempts.connecting(connect)
         await connect()
-        context_of(hold).attempts.connected()
+        context.attempts.connected()
         reply = customer.reply(host.name)
         if reply.status == 200:
-            customer.served[hold.resource.id].append(self.scheduler.now)
+            customer.served[context.resource.id].append(self.scheduler.now)
         return reply

@@ -165,7 +165,9 @@ def copied_directory_counts_as_the_same(patch: pytest.MonkeyPatch) -> None:
 def before_close_is_abandoned(patch: pytest.MonkeyPatch) -> None:
     """End a run without waiting for a `before_close` function that ignores its cancellation."""
     begin = BeforeClose.__init__
-    patch.setattr(BeforeClose, "__init__", lambda it, hold, function, _: begin(it, hold, function, asyncio.create_task))
+    patch.setattr(
+        BeforeClose, "__init__", lambda it, context, function, _: begin(it, context, function, asyncio.create_task)
+    )
 
 
 def leader_counts_unsynced_entries(patch: pytest.MonkeyPatch) -> None:
@@ -844,7 +846,7 @@ def closed_queues_are_not_counted(patch: pytest.MonkeyPatch) -> None:
 
 def every_connection_is_thought_to_resume(patch: pytest.MonkeyPatch) -> None:
     """Leave a queue to the next connection although there is no checkpoint."""
-    patch.setattr(receiver, "can_resume", lambda hold: True)
+    patch.setattr(receiver, "can_resume", lambda context: True)
 
 
 def overflows_are_not_logged(patch: pytest.MonkeyPatch) -> None:

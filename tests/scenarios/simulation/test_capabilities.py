@@ -5,7 +5,8 @@ from collections import Counter
 
 import pytest
 
-from pydrm import Hold, Resource
+from pydrm import Resource
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.handlers.websocket.kind import WebsocketKind
 from pydrm.manager.manager import ResourceManager
 from pydrm.testing.simulation import SimulatedCluster
@@ -22,10 +23,10 @@ def opened(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     """
     counts: Counter[str] = Counter()
 
-    async def run(self: WebsocketKind, hold: Hold) -> None:
-        self._callbacks.named_by(hold, str(hold.resource["on_message"]))
-        counts[hold.resource.id] += 1
-        hold.ready()
+    async def run(self: WebsocketKind, context: HoldContext) -> None:
+        self._callbacks.named_by(context, str(context.resource["on_message"]))
+        counts[context.resource.id] += 1
+        context.status.ready()
         await asyncio.Event().wait()
 
     monkeypatch.setattr(WebsocketKind, "run", run)

@@ -173,9 +173,9 @@ class Scenario:
         self._hosts = {}
         send = HttpClient.send
 
-        async def send_to_model(client, hold, method, url, headers, body, **options):
+        async def send_to_model(client, context, method, url, headers, body, **options):
             if options.get("redirects"):
-                return await send(client, hold, method, url, headers, body, **options)
+                return await send(client, context, method, url, headers, body, **options)
             await self._hosts[hold.node].clock.sleep(INTERVAL_S / 100)
             return server.respond(hold.resource.id, url, headers)
 

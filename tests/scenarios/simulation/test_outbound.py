@@ -7,7 +7,8 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from pydrm import Hold, Resource, ResourceManager
+from pydrm import Resource, ResourceManager
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.handlers.fields.route import DIRECT
 from pydrm.handlers.http.response import HttpResponse, RequestFailed
 from pydrm.testing.simulation import SimulatedCluster
@@ -79,12 +80,12 @@ def test_each_poll_of_a_node_that_drops_packets_is_less_than_a_minute_late(polls
     polled: defaultdict[str, list[float]] = defaultdict(list)
 
     def set_up(drm: ResourceManager, host: SimHost) -> None:
-        async def send(hold: Hold, *request: object, timeout_s: float, **options: object) -> HttpResponse:
+        async def send(context: HoldContext, *request: object, timeout_s: float, **options: object) -> HttpResponse:
             try:
                 await cluster.third_party.leave(host, timeout_s)
             except ConnectionError as error:
                 raise RequestFailed(str(error), sent=False) from None
-            polled[hold.resource.id].append(host.scheduler.now)
+            polled[context.resource.id].append(host.scheduler.now)
             return HttpResponse(200, {}, b"")
 
         # Due times need clocks that agree.

@@ -9,7 +9,8 @@ from random import Random
 import attrs
 import pytest
 
-from pydrm import Hold, Resource, ResourceManager
+from pydrm import Resource, ResourceManager
+from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.core.state.state import State
 from pydrm.handlers.fields.route import DIRECT
 from pydrm.handlers.http.response import HttpResponse
@@ -104,13 +105,13 @@ class Line:
         pass
 
     async def send(
-        self, hold: Hold, method: str, url: str, headers: Mapping[str, str], body: object, **limits: float
+        self, context: HoldContext, method: str, url: str, headers: Mapping[str, str], body: object, **limits: float
     ) -> HttpResponse:
-        assert hold.valid
-        due_times = self._third_party.claims[hold.resource.id, hold.token]
-        asked = Asked(self._host.scheduler.now, hold.resource.id, hold.node, hold.token, *due_times)
+        assert context.lease.valid
+        due_times = self._third_party.claims[context.resource.id, context.token]
+        asked = Asked(self._host.scheduler.now, context.resource.id, context.node, context.token, *due_times)
         self._third_party.asked.append(asked)
-        slow = hold.resource.id in self._third_party.slow and self._host.random.random() < 0.5
+        slow = context.resource.id in self._third_party.slow and self._host.random.random() < 0.5
         await self._host.clock.sleep(1.2 * INTERVAL_S if slow else 0.02 + 0.3 * self._host.random.random())
         return HttpResponse(200, {}, b"as ever")
 
