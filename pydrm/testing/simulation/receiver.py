@@ -205,7 +205,8 @@ class SimPoster:
 
         key = (post.url.rpartition("/")[2], post.headers["webhook-id"])
         promise = Promise(once=post.fresh, ordered=bool(context.resource.get("ordered")))
-        request, problem = receiver._repeats.sent(context, key[1])
+        # The hold, because the nodes of earlier releases share this receiver, and have no context.
+        request, problem = receiver._repeats.sent(context.hold, key[1])
         receiver._violate(problem)
         receiver.sent(self.host, key, promise, response)
         try:

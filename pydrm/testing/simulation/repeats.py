@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable
 
 import attrs
 
-from pydrm.agent.handles.interface.context import HoldContext
+from pydrm.agent.handles.interface.hold import Hold
 from pydrm.core.state.state import State
 
 __all__ = ["Repeats", "Request"]
@@ -40,13 +40,13 @@ class Request:
     A request that a holder has sent.
 
     Attributes:
-        context: The sender's context, until it has finished with the request.
+        hold: The sender's hold, until it has finished with the request.
         cluster_id: A recovery changes it, and may lose committed results.
         new_from: After a success, the events from this number on were published after the latest round.
         rounds: How often since the success the sender has claimed an event that was published after the round before.
     """
 
-    context: HoldContext | None
+    hold: Hold | None
     sent_at: float
     cluster_id: str
     stage: _Stage = _Stage.IN_FLIGHT
@@ -71,7 +71,7 @@ class Repeats:
         self._latest: dict[tuple[str, str], Request] = {}  # by webhook and event id
         self._unfinished: dict[str, set[Request]] = {}  # by webhook
 
-    def sent(self, context: HoldContext, id: str) -> tuple[Request | None, str]:
+    def sent(self, hold: Hold, id: str) -> tuple[Request | None, str]:
         """
         Record that the current task sends the event *id*. Return the request, and the violation or "".
 
@@ -80,11 +80,11 @@ class Repeats:
         state = self._newest_state()
         if state is None or state.settings is None or (number := self._number_of(id, state)) is None:
             return None, ""
-        webhook, request = context.resource.id, Request(context, self._now(), state.settings.cluster_id)
+        webhook, request = hold.resource.id, Request(hold, self._now(), state.settings.cluster_id)
         previous, self._latest[webhook, id] = self._latest.get((webhook, id)), request
         unfinished = self._unfinished.setdefault(webhook, set())
         for other in unfinished:
-            if other.context is context:
+            if other.hold is hold:
                 _count_round(other, number, state.next_number)
         unfinished.add(request)
         task = asyncio.current_task()
@@ -106,15 +106,13 @@ class Repeats:
     def _finished(self, webhook: str, request: Request, task: asyncio.Task[object]) -> None:
         """The sender's task has ended, either after the commit of the result or because of a fault (rule 2)."""
         self._unfinished[webhook].discard(request)
-        context, request.context = request.context, None
-        assert context is not None
+        hold, request.hold = request.hold, None
+        assert hold is not None
         if request.stage is not _Stage.IN_FLIGHT:
             return
         # A forced release reaches the state before it reaches the hold.
         state = self._newest_state()
-        is_held = (
-            context.lease.valid and state is not None and state.holder_under((webhook, 0), context.token) is not None
-        )
+        is_held = hold.valid and state is not None and state.holder_under((webhook, 0), hold.token) is not None
         if task.cancelled():
             is_interrupted = self._now() - request.sent_at >= self._slow_s
         else:
@@ -150,7 +148,7 @@ def _objection(previous: Request, repeat: Request) -> str:
         return ""
     if previous.stage is _Stage.OVER:
         return f"no fault has met the request of {previous.sent_at:.4f} in flight"
-    if previous.context is repeat.context:
+    if previous.hold is repeat.hold:
         return f"the same holder has sent it at {previous.sent_at:.4f}, without a failure"
     # Its process has died, is frozen, or hasn't learnt yet that it has lost the webhook.
     return ""

@@ -336,7 +336,7 @@ def test_cut_outbound_ends_open_connections_and_prevents_new_ones(single, drops,
 )
 def test_post_fails_until_the_receiver_works(single, fault, result, arrivals):
     async def post():
-        context = SimpleNamespace(lease=SimpleNamespace(valid=True), resource={})
+        context = SimpleNamespace(lease=SimpleNamespace(valid=True), resource={}, hold=SimpleNamespace(resource={}))
         request = SimpleNamespace(url="/hook", headers={"webhook-id": "e1"}, fresh=False, timeout_s=0.05)
         try:
             return str((await SimPoster(single.receiver, single.nodes["a"].host).post(context, request)).status)

@@ -176,8 +176,8 @@ class Scenario:
         async def send_to_model(client, context, method, url, headers, body, **options):
             if options.get("redirects"):
                 return await send(client, context, method, url, headers, body, **options)
-            await self._hosts[hold.node].clock.sleep(INTERVAL_S / 100)
-            return server.respond(hold.resource.id, url, headers)
+            await self._hosts[context.node].clock.sleep(INTERVAL_S / 100)
+            return server.respond(context.resource.id, url, headers)
 
         async def close(client):
             pass
