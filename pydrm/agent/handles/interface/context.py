@@ -35,12 +35,15 @@ that calls the application on a kind's behalf: `handlers/delivery`, `handlers/bl
 So the least that a kind does is this:
 
     async def run(self, context: HoldContext) -> None:
-        connection = await connect(context, ...)  # `handlers/net` guards the socket, and reports the attempt
+        connection = await connect_to(context, ...)  # `handlers/net` guards the socket, and reports the attempt
         context.status.ready()
         ...  # until it is cancelled, pass the messages to a `ConnectionFeed` of `handlers/delivery`
 
-It raises a `HandlerError` when its connection ends, and the agent runs it again. It never calls the application's code
-itself, because `handlers/delivery` and `run_app` check the lease first, and make a close wait for the call.
+It raises a `HandlerError` when its connection ends, which `FailedAttempt` may describe, and the agent runs it again.
+It calls the application only through `handlers/delivery` and `run_app`, which check the lease and make a close wait.
+
+It may pass its context to any function that takes one in `handlers` or in `app_code/`, and to `log_fields`. It never
+uses a `Handle`, the node's `Lease` or `Fence`, or the members of a `Hold`.
 
 Use a context only on the application's event loop, except for the members that say otherwise.
 """
