@@ -42,7 +42,8 @@ async def leftovers():
         thread.join()
 
 async def stalls():
-    CURRENT_HOLD.set(types.SimpleNamespace(resource=types.SimpleNamespace(id="feed"), token=1, _revoked=False))
+    lease = types.SimpleNamespace(is_revoked=False)
+    CURRENT_HOLD.set(types.SimpleNamespace(resource=types.SimpleNamespace(id="feed"), token=1, lease=lease))
     running, found = RunningTask(), []
 
     def watch():

@@ -127,7 +127,7 @@ def counters_by_resource():
     # A lost lease drops buffered messages, and the calls of a custom kind, from outside their task.
     def in_hold(count):
         def count_in_hold(owner, *arguments, **keywords):
-            with CURRENT_HOLD.set(owner._hold):
+            with CURRENT_HOLD.set(owner._context):
                 count(owner, *arguments, **keywords)
 
         return count_in_hold
