@@ -72,7 +72,7 @@ async def test_checkpoint_of_the_application_is_ignored_with_one_warning(cluster
 async def test_ignored_checkpoint_still_reports_an_ended_hold(cluster):
     drm, _ = await start(cluster, "http_poll", "", [])
     await asyncio.sleep(1)
-    hold = drm._node.agent.handle("r", drm.resource("r")["token"]).hold
+    hold = drm._node.agent.handle("r", drm.resource("r")["token"]).context.hold
     await drm.pause("r")
     await asyncio.sleep(1)
 
