@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
-from pydrm.core.decide import kept_checkpoints
+from pydrm.core.decide import kept_checkpoints, message_handover
 from pydrm.core.decide.configured import kept_definition
 from pydrm.core.decide.event_store import is_subscribed
 from pydrm.core.decide.placement.candidates import accepts
@@ -51,6 +51,7 @@ def check(state: State) -> list[str]:
         *_check_failing(state),
         *_check_marks(state),
         *_check_waiting_messages(state),
+        *_check_message_chunks(state),
     ]
 
 
@@ -357,11 +358,34 @@ def _check_failing(state: State) -> Iterator[str]:
 
 
 def _check_waiting_messages(state: State) -> Iterator[str]:
-    if protocol_active(state.settings, Since.WAITING_MESSAGES):
+    if protocol_active(state.settings, Since.MESSAGE_HANDOVER):
         return
+    may_have_messages = protocol_active(state.settings, Since.WAITING_MESSAGES)
     for assignment in state.assignments.values():
-        if any(holder.has_waiting_messages for holder in assignment.holders()):
+        if not may_have_messages and any(holder.has_waiting_messages for holder in assignment.holders()):
             yield f"{assignment.resource} has waiting messages before protocol 10"
+        if any(holder.hands_over_messages for holder in assignment.holders()):
+            yield f"{assignment.resource} would hand messages over before protocol 11"
+
+
+def _check_message_chunks(state: State) -> Iterator[str]:
+    table = state.message_chunks
+    if table and not protocol_active(state.settings, Since.MESSAGE_HANDOVER):
+        yield "messages are handed over before protocol 11"
+    size = sum(chunk.messages.size for chunk in table.values())
+    if size != table.size or size > message_handover.TABLE_BYTES_MAX:
+        yield f"the message chunks have {size} bytes, and are counted as {table.size}"
+    for name, chunks in table.groups.items():
+        record, assignment = state.records.get(name), state.assignments.get((name, 0))
+        if record is None or assignment is None or assignment.phase is Phase.REMOVING:
+            yield f"{name} has message chunks and is removed"
+        elif record.suspension is not None or record.definition.overlap:
+            yield f"{name} has message chunks, and is parked or has overlap"
+        # Tokens and revisions come from one counter.
+        elif any(chunk.token < record.revision for chunk in chunks.values()):
+            yield f"{name} has message chunks of an earlier definition"
+        if list(chunks) != sorted(chunks) or max(chunks) >= state.next_number:
+            yield f"the message chunks of {name} have the numbers {_short(list(chunks))}"
 
 
 def _check_marks(state: State) -> Iterator[str]:

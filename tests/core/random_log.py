@@ -49,6 +49,7 @@ from pydrm.core.commands.handles import (
     GiveUp,
     HandleRef,
     HandleReport,
+    HandOverMessages,
     Postpone,
     RaiseWatermark,
     Release,
@@ -56,6 +57,7 @@ from pydrm.core.commands.handles import (
     Save,
     SaveCheckpoints,
     Streak,
+    TakeMessages,
 )
 from pydrm.core.commands.nodes import (
     Assess,
@@ -105,11 +107,13 @@ from pydrm.core.commands.settings import (
 from pydrm.core.decide.placement import placement
 from pydrm.core.decide.protocol import PROTOCOL, protocol_active
 from pydrm.core.machine import Outcome, apply
+from pydrm.core.protocol_history import Since
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.capabilities import BUDGETS_HOOK, REQUEST_HOOK
 from pydrm.core.state.records.definitions import DELETED, UNLISTED, Definition
 from pydrm.core.state.records.events import Delivery, DeliveryState, Event
 from pydrm.core.state.records.failures import Fault, Origin, Scope
+from pydrm.core.state.records.message_chunks import PackedMessages
 from pydrm.core.state.records.nodes import Node, Role
 from pydrm.core.state.records.requirements import BUILT_IN_MARKERS
 from pydrm.core.state.records.settings import Settings
@@ -205,6 +209,8 @@ class RandomLog:
             (3, self._uncordon),
             (1, self._change_settings),
         ]
+        if protocol_active(self.state.settings, Since.MESSAGE_HANDOVER):
+            makers += [(8, self._hand_over_messages), (2, self._take_messages)]
         if self._newest:
             makers += [
                 (
@@ -575,6 +581,23 @@ class RandomLog:
     def _postpone(self) -> Command:
         node = self._node()
         return Place() if node is None else Postpone(node.name, node.incarnation, tuple(self._claims(node)))
+
+    def _hand_over_messages(self) -> Command:
+        node = self._node()
+        claims = self._claims(node) if node is not None else []
+        if not claims:
+            return Place()
+        claim = self.random.choice(claims)
+        chunks = tuple(PackedMessages(count, b"packed") for count in range(self.random.choice([0, 1, 1, 1]), 3))
+        return HandOverMessages(claim.resource, claim.token, self._message_time_ms(), chunks)
+
+    def _take_messages(self) -> Command:
+        resource = self.random.choice(sorted(self.state.message_chunks.groups) or IDS)
+        holder = self.state.holder_of(resource)
+        return TakeMessages(resource, holder.token if holder is not None else 0, self._message_time_ms())
+
+    def _message_time_ms(self) -> int:
+        return self.state.wall_ms - self.random.choice([0, 0, 0, 700_000])
 
     def _blame(self) -> Command:
         token = self.state.next_number - self.random.choice([0, 0, 100])

@@ -56,12 +56,14 @@ from pydrm.core.commands.handles import (
     GiveUp,
     HandleRef,
     HandleReport,
+    HandOverMessages,
     Postpone,
     RaiseWatermark,
     Release,
     Report,
     Save,
     SaveCheckpoints,
+    TakeMessages,
 )
 from pydrm.core.commands.nodes import (
     Assess,
@@ -111,6 +113,7 @@ from pydrm.core.commands.settings import (
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.definitions import Definition
 from pydrm.core.state.records.events import Event
+from pydrm.core.state.records.message_chunks import PackedMessages
 from pydrm.core.state.records.nodes import Role
 from pydrm.core.state.records.resource import FIELDS_BYTES_MAX, Resource
 from pydrm.core.state.records.settings import Voter
@@ -184,6 +187,8 @@ COMMANDS: list[Command] = [
     ApplyBudget("digest", SetBudget("g", connections=3)),
     Postpone("a", 1, (HandleRef("one", 0, 11),)),
     Blame("one", 11, "order", 1_800_000_000_123),
+    HandOverMessages("one", 11, 1_800_000_000_123, (PackedMessages(2, b"packed"),)),
+    TakeMessages("one", 12, 1_800_000_000_123),
     Publish("evt_1", "a.b", b"\x00{}", "application/json", True, Publisher("one", 0, 11)),
     ClaimDeliveries("a", 4, (Claim("one", 0, 11, 77, 2, True),)),
     SettleDeliveries("a", 4, tuple(Settlement("one", 11, 77, 2, verdict, 5000, "why") for verdict in Verdict)),
@@ -282,6 +287,8 @@ NUMBERS = {
     MarkDeleted: 110,
     TakeOver: 111,
     MarkMisdirected: 112,
+    HandOverMessages: 113,
+    TakeMessages: 114,
 }
 
 STATUS = ReplicaStatus("orders", "a", "replica-a", "voter", "a:7000", voters=(Voter("a", "replica-a"),), log_end=(2, 9))

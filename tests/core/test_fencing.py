@@ -24,12 +24,14 @@ from pydrm.core.commands.handles import (
     GiveUp,
     HandleRef,
     HandleReport,
+    HandOverMessages,
     Postpone,
     RaiseWatermark,
     Release,
     Report,
     Save,
     SaveCheckpoints,
+    TakeMessages,
 )
 from pydrm.core.commands.nodes import Assess, Describe, Drain, Expire, ForgetNode, Renew, Resign
 from pydrm.core.commands.request import Command
@@ -48,6 +50,7 @@ from pydrm.core.commands.resources import (
 from pydrm.core.commands.settings import AddVoter
 from pydrm.core.state.records.assignments import Condition, Holder
 from pydrm.core.state.records.definitions import SOURCE_PREFIX, Definition
+from pydrm.core.state.records.message_chunks import PackedMessages
 from tests.core.build import LEASE_TTL_MS, define
 from tests.core.timed_cluster import timed_cluster
 
@@ -88,6 +91,8 @@ class Scenario:
             self.machine.drain("a")
         if command is MarkUnlisted:  # it needs a pause
             self.machine.do(PauseResources(("listed",)))
+        if command is TakeMessages:  # it needs messages
+            self.machine.do(SAMPLES[HandOverMessages](self, self.holder))
         if command is TakeOver:  # it needs a deleted entry
             self.machine.do(AddResources((define("deleted"),), if_absent=True))
             for node in "ab":
@@ -116,6 +121,8 @@ SAMPLES: dict[type[Command], Callable[[Scenario, Holder], Command]] = {
     Report: lambda s, h: Report(*by(h), (HandleReport(*ref(h), Condition.RETRYING, "refused"),)),
     GiveUp: lambda s, h: GiveUp(*by(h), (Failure(*ref(h), "refused"),), 60_000),
     SaveCheckpoints: lambda s, h: SaveCheckpoints(*by(h), (Save(*ref(h), b"next"),)),
+    HandOverMessages: lambda s, h: HandOverMessages("r", h.token, 0, (PackedMessages(1, b"packed"),)),
+    TakeMessages: lambda s, h: TakeMessages("r", h.token, 0),
     ForceRelease: lambda s, h: ForceRelease(*ref(h), "it is stuck"),
     Publish: lambda s, h: Publish("e3", "t", b"", "text/plain", by=Publisher(*ref(h))),
     PublishTo: lambda s, h: PublishTo("e3", "t", b"", "text/plain", by=Publisher(*ref(h)), to="r"),

@@ -24,7 +24,7 @@ from tests.core.build import Cluster, add, define, opening_at_b, remove
 
 # Those of protocol 1. `test_history` and `test_cordons` look at the others.
 LATER = (Section.HISTORY, Section.CORDONS, Section.CAPABILITIES, Section.OVERFLOWS, Section.KEPT, Section.FAILING)
-LATER += (Section.LOST_LEASES, Section.OFFLOADS)
+LATER += (Section.LOST_LEASES, Section.OFFLOADS, Section.MESSAGE_CHUNKS)
 SECTIONS = [section for section in Section if section not in LATER]
 
 SUBSCRIPTIONS = tuple(Definition(name, "webhook", b"", topics=("a.#",)) for name in ("hook-1", "hook-2", "hook-3"))
@@ -89,10 +89,10 @@ def test_the_digest_of_a_fixed_log_is_that_of_the_released_versions():
 
 
 def as_released(section: Section, chunk: tuple[msgspec.Struct, ...]) -> object:
-    """Return what a release reads of *chunk*. It skips the last field of a `Holder`, which protocol 10 has added."""
+    """Return what a release reads of *chunk*. It skips the fields of a `Holder` that protocols 10 and 11 add."""
     if section is not Section.ASSIGNMENTS:
         return chunk
-    holder = msgspec.defstruct("Holder", Holder.__struct_fields__[:-1], array_like=True)
+    holder = msgspec.defstruct("Holder", Holder.__struct_fields__[:-2], array_like=True)
     types = {"holder": holder | None, "target": holder | None, "excluded": list[holder]}
     fields = [(name, types.get(name, object)) for name in Assignment.__struct_fields__]
     assignment = msgspec.defstruct("Assignment", fields, array_like=True)

@@ -18,6 +18,7 @@ from pydrm.core.state.changes import (
     Defined,
     FailingChanged,
     KeptDropped,
+    MessagesDropped,
     Undefined,
 )
 from pydrm.core.state.event_store import CLEANUP_EVENTS_MAX
@@ -52,6 +53,7 @@ class Draft:
         self._kept: dict[str, KeptCheckpoint | None] = {}
         self._failing: dict[str, Failing | None] = {}
         self._ended: dict[str, None] = {}
+        self._without_messages: set[str] = set()
         self._own_cooldowns: dict[str, list[str]] | None = None
 
     def number(self) -> int:
@@ -108,6 +110,11 @@ class Draft:
             and (old.following or old.definition != record.definition)
         ):
             self._end_own_cooldowns(old.definition)
+        # Rule 3 of `message_handover`.
+        if old is not None and (old.revision != record.revision or record.definition.overlap):
+            self._drop_messages(record.definition.id, Cause.UPDATED)
+        elif record.suspension is not None:
+            self._drop_messages(record.definition.id, Cause.SUSPENDED)
         self._records[record.definition.id] = record
         self.changes.append(Defined(record))
         if not (record.following or record.definition).topics:
@@ -145,6 +152,7 @@ class Draft:
         if trigger is Trigger.REMOVED:
             self._end_subscription(key[0])
             self.set_failing(key[0], None)
+            self._drop_messages(key[0], Cause.REMOVED)
         if trigger in (Trigger.HOLDER_DIES, Trigger.FORCED):
             self.keep_watermark(key, old.holder)
         elif trigger is Trigger.TARGET_DIES:
@@ -253,6 +261,13 @@ class Draft:
             self._keep(replace(kept, checkpoint=checkpoint))
         self._checkpoints[key] = None
         self.changes.append(CheckpointDropped(*key))
+
+    def _drop_messages(self, resource: str, cause: Cause) -> None:
+        """Drop the messages that wait for the next holder of *resource*, if any."""
+        table = self._state.message_chunks
+        if resource in table.groups and resource not in self._without_messages:
+            self._without_messages.add(resource)
+            self.changes.append(MessagesDropped(resource, table.count_of(resource), cause))
 
     def _end_subscription(self, resource: str) -> None:
         if resource in self._state.event_store.offloads:

@@ -38,7 +38,7 @@ class Happened(enum.Enum):
     SUSPENDED = "parked"
     REMOVED = "removed"
     DROPPED = "dropped"  # the event store was full and dropped its deliveries; since protocol 3
-    LOST = "lost"  # its holder released it with undelivered messages; since protocol 7
+    LOST = "lost"  # its holder released it with undelivered messages, or the next never got them; since protocol 7
     UNHANDLED = "unhandled"  # it is open, but has begun to drop its messages; since protocol 10
     FORMED = "formed"  # the whole cluster, whose rows have no resource; since protocol 4
     RECOVERED = "recovered"  # likewise
@@ -197,6 +197,10 @@ class History:
     def add_dropped(self, at_ms: int, resource: str, count: int) -> None:
         """Append a row that says how many deliveries of *resource* have been dropped so far."""
         self.add(HistoryRow(self.next_number, at_ms, resource, Happened.DROPPED, Cause.FULL, detail=str(count)))
+
+    def add_lost(self, at_ms: int, resource: str, cause: Cause, node: str, token: int, count: int) -> None:
+        """Append a row that says that *count* messages which *node* had handed over are lost. Since protocol 11."""
+        self.add(HistoryRow(self.next_number, at_ms, resource, Happened.LOST, cause, "", node, token, str(count)))
 
     def add_bootstrap(self, at_ms: int, cluster_id: str, *, recovered: bool) -> None:
         happened = Happened.RECOVERED if recovered else Happened.FORMED

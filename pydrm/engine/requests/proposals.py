@@ -18,6 +18,7 @@ import msgspec
 from pydrm.core.codec import request_of
 from pydrm.core.command_table import COMMANDS
 from pydrm.core.commands.event_store import Publish, PublishTo, RestoreOffloaded
+from pydrm.core.commands.handles import HandOverMessages
 from pydrm.core.commands.request import RequestId
 from pydrm.core.commands.resources import AddConfigured, AddResources, RemoveConfigured, RemoveResources
 from pydrm.core.state.records.nodes import Incarnation
@@ -34,7 +35,16 @@ _RETRY_BYTES = 64 * 1024
 # Removals are small, but must not overtake additions.
 _BULK = {
     COMMANDS[one].number
-    for one in (Publish, PublishTo, RestoreOffloaded, AddResources, AddConfigured, RemoveResources, RemoveConfigured)
+    for one in (
+        Publish,
+        PublishTo,
+        RestoreOffloaded,
+        AddResources,
+        AddConfigured,
+        RemoveResources,
+        RemoveConfigured,
+        HandOverMessages,
+    )
 }
 
 

@@ -47,8 +47,9 @@ class Holder(msgspec.Struct, frozen=True, gc=False, array_like=True):
             only. 0 means soon.
         permit: The group that granted it a connection permit, or "".
         permitted: The number of permits granted so far, for compare-and-set.
-        has_waiting_messages: Whether a move would lose messages in the node's memory, as last reported. Since
-            protocol 10.
+        has_waiting_messages: Whether messages wait in the node's memory for a failing callback, as last reported.
+            Since protocol 10.
+        hands_over_messages: Whether a move would hand those over instead of losing them. Since protocol 11.
     """
 
     node: str
@@ -61,6 +62,7 @@ class Holder(msgspec.Struct, frozen=True, gc=False, array_like=True):
     permit: str = ""
     permitted: int = 0
     has_waiting_messages: bool = False
+    hands_over_messages: bool = False
 
     def parts(self) -> tuple[object, ...]:
         parts: tuple[object, ...]
@@ -71,6 +73,8 @@ class Holder(msgspec.Struct, frozen=True, gc=False, array_like=True):
             parts = (*parts, self.next_try_ms)
         if self.permit or self.permitted:
             parts = (*parts, self.permit, self.permitted)
+        if self.hands_over_messages:
+            parts = (*parts, "hands over")
         return (*parts, "messages") if self.has_waiting_messages else parts
 
 
