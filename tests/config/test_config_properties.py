@@ -24,6 +24,7 @@ VALID = st.fixed_dictionaries(
         "first_token": st.integers(1, 2**53 - 1) | st.just("clock"),
         "fast_takeover": st.booleans() | st.just("always"),
         "tune_interpreter": st.booleans(),
+        "hand_over_messages": st.booleans(),
         "on_unfenced": st.sampled_from(["exit", "token"]),
         "labels": st.dictionaries(NAMES, NAMES, min_size=1, max_size=2),
     },

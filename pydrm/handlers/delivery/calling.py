@@ -100,7 +100,8 @@ class MessageCall(Invocation):
         await buffer.wait_for_room()
         if context.inbox.buffer is not buffer:
             return await self.attempt()
-        if context.closing.has_begun and not self.starts_during_close(is_retry=False):
+        is_too_late = context.closing.has_begun and not self.starts_during_close(is_retry=False)
+        if is_too_late and not buffer.is_handing_over:
             await until_cancelled()
         if self.batch is None and not self.continues:
             context.attempts.meter.record(self.counts.now())
@@ -109,7 +110,8 @@ class MessageCall(Invocation):
     def _leave_to_buffer(self, failed: FailedCall) -> NoReturn:
         buffer = self.context.inbox.buffer
         if not isinstance(buffer, RetryBuffer):
-            buffer = RetryBuffer(self)
+            assert isinstance(self.callback, Retried)
+            buffer = RetryBuffer(self, self.callback.random, None if self.batch is None else self.batch.empty_copy())
         raise Buffered(buffer.add(self, failed))
 
 

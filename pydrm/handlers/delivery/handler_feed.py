@@ -224,6 +224,13 @@ class HandlerFeed(Feed):
             return True
         return False
 
+    def read_on(self) -> None:
+        if not self._has_overlapped:
+            self._blocks_reader = True
+            for outcome in self._awaited:
+                if not outcome.done():
+                    outcome.set_result(True)
+
     async def wait_for_pause(self, deadline: float) -> None:
         now = self._counts.now
         is_quiet = self._is_idle and now() - self._context.calls.callback_ended_at >= _SAMPLE_S

@@ -33,6 +33,7 @@ from pydrm.handlers.delivery.batches import Batch
 from pydrm.handlers.delivery.callbacks import Callback, OnError, Retried, name_of
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.failed_call import FailedCall
+from pydrm.system.clock import Random
 
 # Turns what was received into a new value for `Message.data`.
 Decode = Callable[[Any], Any]
@@ -241,21 +242,18 @@ class Invocation(msgspec.Struct):
         subject = self.describe(self.message) if self.batch is None else "the message"
         calls: list[Invocation] = []
         for received, message in [(self.received, self.message)] if self.batch is None else self.batch.pending():
-            # Decoded JSON takes several times as much memory. But the app may have kept a message that it has seen.
-            if self.decode is not None and self.repeat_key is None:
-                object.__setattr__(message, "data", None)
-            one = replace(
-                self,
-                message=message,
-                received=received,
-                describe=lambda message: subject,
-                batch=None,
-                continues=True,
-                repeat_key=self.callback.random.random(),
-                is_buffered=True,
-            )
+            one = replace(self, message=message, received=received, describe=lambda message: subject, batch=None)
+            one.leave_to_buffer(self.callback.random)
             calls.append(one)
         return calls
+
+    def leave_to_buffer(self, random: Random) -> None:
+        """Make this the call of one buffered message."""
+        # Decoded JSON takes several times as much memory. But the app may have kept a message that it has seen.
+        if self.decode is not None and self.repeat_key is None:
+            object.__setattr__(self.message, "data", None)
+        self.continues = self.is_buffered = True
+        self.repeat_key = random.random()
 
     @property
     def kept_data(self) -> object:

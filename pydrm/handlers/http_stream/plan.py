@@ -69,8 +69,7 @@ class StreamPlan:
         values = FIELDS.read(read, [name for name in FIELDS.rows if name not in ROUTE_FIELDS])
         del values["checkpoint_start"]
         request = request_of(read, *[values.pop(name) for name in ("method", "url", "headers", "body")])
-        if read.resource.get("decode") is None and values["format"] == "ndjson":
-            values["decode"] = "json"
+        values["format"], values["decode"] = decoding_of(read)
         if values["position"] is not None and values["decode"] != "json":
             raise read.wrong("checkpoint_field", 'requires decode = "json"')
         has_ids = values["format"] == "sse" and values["position"] is None
@@ -121,3 +120,10 @@ FIELDS = FieldTable(
     address_guard=ADDRESS_GUARD,
     **{name: strict(read) for name, read in ROUTE_FIELDS.items()},
 )
+
+
+def decoding_of(read: FieldReader) -> tuple[str, str]:
+    """Return the fields `format` and `decode`. The default of the second depends on the first."""
+    values = FIELDS.read(read, ["format", "decode"])
+    is_json = read.resource.get("decode") is None and values["format"] == "ndjson"
+    return values["format"], "json" if is_json else values["decode"]

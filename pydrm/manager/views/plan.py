@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from pydrm.core.decide.placement.stop_plan import Blockers, StopPlan, departure
 from pydrm.core.state.records.assignments import Assignment, Condition, Phase
 from pydrm.core.state.records.budgets import Budget
+from pydrm.core.state.records.nodes import Node
 from pydrm.core.state.state import State
 from pydrm.errors import ClusterRefused
 from pydrm.manager.views.quorum import Quorum
@@ -31,12 +32,14 @@ def plan_of(state: State, node: str, quorum: Quorum) -> Plan:
     unheld = sorted(one.assignment.resource for one in leaving if one.recipient is None)
     groups = Counter(one.assignment.group for one in leaving if one.assignment.group)
     budgets = {group: budget for group in groups if (budget := state.budgets.get(group)) is not None}
+    losing = _losing_messages(state, nodes[node]) if nodes[node].is_alive else []
     problems = [
         *filter(None, [quorum.problem_of_stopping(node)]),
         *_without_recipients(state, node, [one.assignment for one in leaving if one.recipient is None]),
         *(f"{name} is cordoned, and would get {to[name]} of them" for name in sorted(to) if name in state.cordons),
         *_sessions_missing(budgets, groups),
         *_capacity_missing(state, leaving),
+        *_messages_lost(losing),
     ]
     if state.settings is not None and state.settings.recovering:
         problems.append("the cluster was recovered, and no resources are assigned yet")
@@ -47,6 +50,7 @@ def plan_of(state: State, node: str, quorum: Quorum) -> Plan:
         "ids": sorted(one.assignment.resource for one in leaving),
         "to": dict(sorted(to.items())),
         "unheld": unheld,
+        "losing": losing,
         "seconds": _seconds(state, len(leaving), budgets, groups),
     }
 
@@ -73,6 +77,24 @@ def _capacity_missing(state: State, leaving: Sequence[StopPlan]) -> Iterator[str
     without = Counter(one.assignment.group for one in crowded)
     for group, count in sorted(without.items()):
         yield f"{group} allows {state.per_node.get(group)} connections at each node, which leaves no room for {count}"
+
+
+def _losing_messages(state: State, node: Node) -> list[str]:
+    """Return the sorted ids of the feeds on *node* that have waiting messages, and would not hand them over."""
+    losing = []
+    for id, _ in state.held_by(node.name, node.incarnation):
+        holder = state.holder_of(id)
+        if holder is None or holder.node != node.name:
+            continue  # this node is only its next holder
+        if holder.has_waiting_messages and not holder.hands_over_messages:
+            losing.append(id)
+    return sorted(losing)
+
+
+def _messages_lost(losing: Sequence[str]) -> Iterator[str]:
+    if losing:
+        more = f" (and {len(losing) - 1} more)" if len(losing) > 1 else ""
+        yield f"{losing[0]}{more} would lose the messages that wait for a failing callback; fix that first"
 
 
 def _seconds(state: State, moves: int, budgets: dict[str, Budget], groups: Counter[str]) -> float:

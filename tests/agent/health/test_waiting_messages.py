@@ -18,6 +18,7 @@ class Feed:
     """A handle whose reports are applied at once. `marks` has the mark of each report."""
 
     key, phase = ("r0000", 0), Phase.WAITING
+    hands_over_messages = False
 
     def __init__(self, protocol):
         self.machine = timed_cluster(1, resources=1, protocol=protocol)

@@ -413,7 +413,7 @@ async def lose_connection(cluster, waited_s, down_s, error=ConnectionError, **op
 @with_cluster
 async def test_feed_stays_for_its_messages_while_its_hook_fails(cluster):
     feed, database = await lose_connection(cluster, waited_s=10, down_s=25, give_up_after=2)
-    assert "a move would drop its waiting messages" in feed.drm.resource("r")["detail"]
+    assert "because messages are waiting for its callback" in feed.drm.resource("r")["detail"]
 
     database.is_down = False
 
@@ -436,7 +436,7 @@ async def test_feed_moves_in_the_end_because_the_fault_may_be_local(cluster, wai
     feed, _ = await lose_connection(cluster, waited_s, down_s, error, give_up_after=2)
 
     row = feed.peer.resource("r")
-    assert (row["holder"], row["state"], feed.dropped) == ("b", "open", 40)
+    assert (row["holder"], await feed.backlog(), feed.dropped) == ("b", 40, 0)
 
 
 @with_cluster
@@ -454,4 +454,4 @@ async def test_brief_connections_do_not_keep_a_feed_on_its_node(cluster):
     feed.connections[0].abort()
 
     await asyncio.sleep(40)
-    assert (feed.peer.resource("r")["holder"], feed.dropped) == ("b", 40)
+    assert (feed.peer.resource("r")["holder"], await feed.backlog(), feed.dropped) == ("b", 40, 0)

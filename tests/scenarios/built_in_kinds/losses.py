@@ -13,9 +13,13 @@ from unittest import mock
 from aiohttp import web
 
 from pydrm.agent.handles.app_code.run import CURRENT_HOLD
+from pydrm.agent.handles.handover import Handover
+from pydrm.agent.message_handover.drop_log import counts_drops
+from pydrm.agent.supervisor import Supervisor
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.handler_feed import HandlerFeed
 from pydrm.handlers.delivery.retry_buffer import RetryBuffer
+from pydrm.manager.lifecycle.node import RunningNode
 from tests.scenarios.built_in_kinds.link import Link
 from tests.scenarios.built_in_kinds.server import Server
 from tests.scenarios.failure_rules.third_party import _encode
@@ -132,7 +136,16 @@ def counters_by_resource():
 
         return count_in_hold
 
+    # The cluster drops the messages that are on their way to a next holder, when they have no hold.
+    def record_drop(supervisor, drop, record=Supervisor._record_drop):
+        if counts_drops(supervisor._node, supervisor._port.state):
+            counted[drop.resource]["dropped_messages"] += drop.count
+        record(supervisor, drop)
+
     with (
+        mock.patch.object(Supervisor, "_record_drop", record_drop),
+        mock.patch.object(RunningNode, "messages_dropped"),
+        mock.patch.object(Handover, "_lost", in_hold(Handover._lost)),
         mock.patch.object(Counts, "__setattr__", set_counter),
         mock.patch.object(HandlerFeed, "_count_lost", in_hold(HandlerFeed._count_lost)),
         mock.patch.object(RetryBuffer, "_lose_all", in_hold(RetryBuffer._lose_all)),

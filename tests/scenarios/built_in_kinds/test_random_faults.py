@@ -102,7 +102,7 @@ async def remove_with_a_queue(cluster, counted):
 async def stop_during_an_outage(cluster, counted):
     """Return the violations of a live batch. Random faults rarely lose one, because a close waits for it."""
     link = losses.LiveLink("live", "websocket", seed=0, force_closes=False, batches=True)
-    a, b = await cluster.start_pair(partial(register, {link.id: link.app}))
+    a, b = await cluster.start_pair(partial(register, {link.id: link.app}), hand_over_messages=False)
     await link.start(cluster, [a, b])
     await asyncio.sleep(5)
 

@@ -202,7 +202,7 @@ def test_messages_wait_for_a_failing_callback(lab: Lab, run: Run):
 
 @pytest.mark.parametrize("event", [Lab.move, Lab.lose_lease])
 def test_failing_messages_go_to_the_next_holder_or_are_counted(lab: Lab, run: Run, event: Any):
-    """Discord's are lost. Slack's are counted too, because only its fake repeats them indefinitely."""
+    """Discord's objects are lost. Slack's events are handed over in a move, and else counted, as Slack may give up."""
     node = lab.holder
     before = run(lab.call(node, "status"))["messages"]["dropped_messages"]
 
@@ -211,7 +211,8 @@ def test_failing_messages_go_to_the_next_holder_or_are_counted(lab: Lab, run: Ru
     lab.outage.unlink()
     run(lab.verify())
 
-    assert run(lab.call(node, "status"))["messages"]["dropped_messages"] - before == 2 * 5
+    dropped = run(lab.call(node, "status"))["messages"]["dropped_messages"] - before
+    assert dropped == (5 if event is Lab.move else 2 * 5)
     assert lab.cluster.running() == ["a", "b", "c"]
 
 

@@ -11,6 +11,9 @@ What a planned close waits for before it cancels the handler, and until when. A 
 
 A step that has nothing to wait for takes no time. So the last three count from their own start, or an idle resource
 whose handler hangs would keep its successor waiting for all of `drain_timeout`.
+
+If the waiting messages go to the next holder, none is called. Step 2 then waits for the running callback in place of
+step 5, collects what the feed has read, and commits that. `handover` has the rest.
 """
 
 import asyncio
@@ -19,6 +22,7 @@ from math import inf
 
 import attrs
 
+from pydrm.agent.handles.handover import Handover
 from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.agent.handles.parts.lease import log_fields
 from pydrm.agent.reconcile import Ending
@@ -38,6 +42,10 @@ GRACE_PART = 0.25
 
 # A release that waits longer than this for a hook reports it, which costs a Raft log entry.
 HOOK_SHOWN_S = 0.5
+
+# A handover collects messages until none has come for the first time, and at most for the second.
+_QUIET_S = 0.01
+_COLLECT_S = 0.25
 
 
 @attrs.frozen
@@ -92,27 +100,63 @@ class Deadlines:
         return min(ends_at, self.work_at)
 
 
-async def finish_work(context: HoldContext, deadlines: Deadlines, ending: Ending, show: Callable[[str], None]) -> float:
+async def finish_work(
+    context: HoldContext,
+    deadlines: Deadlines,
+    ending: Ending,
+    show: Callable[[str], None],
+    handover: Handover | None = None,
+) -> float:
     """
     Take steps 2 to 5, and return the seconds that are left for step 6. Call *show* with a detail if a hook is slow.
 
     Unless the *ending* is `DISCARD`, the queued messages that might be lost are delivered.
+    If the *handover* has begun, they are handed over instead.
     """
-    closing, clock = context.closing, context.clock
-    if ending is not Ending.DISCARD and not closing.has_begun:
+    closing, inbox, clock = context.closing, context.inbox, context.clock
+    waited_s = await _collect(context, deadlines) if inbox.buffer.is_handing_over else 0.0
+    # If the running call was for the last waiting message, and has worked, the handover has ended.
+    if handover is not None and inbox.buffer.is_handing_over:
+        await handover.flush(deadlines.backlog_at - clock.now())
+    if ending is not Ending.DISCARD and not (closing.has_begun or inbox.buffer.is_handing_over):
         await _work_off(context, deadlines, ending)
 
     now = clock.now()
     queue_s = max(deadlines.queue_at(now, ending) - now, 0.0)
     closing.begin()
     if ending is Ending.OVERLAP:
-        await context.inbox.feed.wait_for_pause(now + queue_s)
+        await inbox.feed.wait_for_pause(now + queue_s)
     if ending is not Ending.DISCARD:
         closing.drain(now + queue_s, overlaps=ending is Ending.OVERLAP)
 
     await _finish_hooks(context, deadlines, show)
     closing.stop_messages()
+    if inbox.buffer.is_handing_over:
+        await context.calls.until(lambda: not inbox.is_draining, queue_s)
+        return deadlines.close_s - min(waited_s, deadlines.callback_s)
     return await _finish_callbacks(context, deadlines, queue_s)
+
+
+async def _collect(context: HoldContext, deadlines: Deadlines) -> float:
+    """Take step 2 of a handover, and return how long it has waited for a callback. The connection is still open."""
+    calls, buffer, clock = context.calls, context.inbox.buffer, context.clock
+    began_at = clock.now()
+    if buffer.is_repeating and calls.is_running:
+        # It may hang on the service that is down, and the next holder repeats it.
+        ends_at = calls.callback_began_at + deadlines.callback_s
+    else:
+        ends_at = max(deadlines.backlog_at, began_at + deadlines.callback_s)
+    has_returned = await calls.until(lambda: not buffer.is_busy, ends_at - began_at)
+    if not (has_returned or buffer.is_repeating):
+        _warn_overdue(context, "a callback did not finish within close_timeout and is cancelled")
+    waited_s = clock.now() - began_at
+
+    # A custom handler's SDK has a queue that nobody else can see.
+    quiet_by, collected = clock.now() + _COLLECT_S, 0
+    while buffer.waiting > collected and clock.now() < quiet_by:
+        collected = buffer.waiting
+        await clock.sleep(_QUIET_S)
+    return waited_s
 
 
 async def _work_off(context: HoldContext, deadlines: Deadlines, ending: Ending) -> None:

@@ -17,6 +17,7 @@ import attrs
 
 from pydrm.agent.budgets.limiter import Gate
 from pydrm.agent.handles.app_code.leftovers import Leftovers
+from pydrm.agent.handles.handover import Handovers
 from pydrm.agent.handles.interface.context import HoldContext
 from pydrm.agent.handles.outcomes.failure import FailedAttempt, Origin
 from pydrm.agent.handles.outcomes.progress import STABLE_S, Progress
@@ -69,6 +70,7 @@ class HandleServices:
     new_feed: Callable[[HoldContext, Any], Feed] = lambda context, handle: NO_FEED
     on_checkpoint_wait: Callable[[str, int, int], None] = lambda resource, token, messages: None
     on_loss: Callable[[HoldContext, str, int], None] = lambda context, detail, count: None
+    handovers: Handovers | None = None
 
 
 class HandleStatus:
@@ -196,7 +198,7 @@ class HandleStatus:
     @property
     def has_waiting_messages(self) -> bool:
         """
-        Whether messages wait for a failing callback, and would be lost in a move. Rebalancing then skips the resource.
+        Whether messages wait in memory for a failing callback. Rebalancing then skips the resource.
 
         `on_change` must be called when this becomes true. `health.waiting_messages` notices its end by itself.
         """
@@ -204,6 +206,12 @@ class HandleStatus:
             return False
         inbox = self.context.inbox
         return inbox.buffer.waiting > 0 or (inbox.is_retrying and inbox.feed.HAS_QUEUE and inbox.feed.replay.loses)
+
+    @property
+    def hands_over_messages(self) -> bool:
+        """Whether it has waiting messages that a move would hand over."""
+        handovers = self._services.handovers
+        return self.context is not None and handovers is not None and handovers.hands_over(self.context)
 
     @property
     def stall_detail(self) -> str:

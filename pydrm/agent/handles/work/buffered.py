@@ -1,9 +1,12 @@
 """What a handle knows of the messages that wait in memory while a live feed's callback fails, and of their repeats."""
 
 from collections import Counter
+from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 
 import attrs
+
+from pydrm.agent.message_handover.packing import WaitingMessage
 
 
 class BufferedMessages:
@@ -41,6 +44,29 @@ class BufferedMessages:
         """Whether the oldest message has failed, as opposed to a backlog that is being worked off."""
         return False
 
+    @property
+    def is_repeating(self) -> bool:
+        """Whether the oldest message has failed here or on an earlier holder, so that its call is not the first."""
+        return False
+
+    @property
+    def is_portable(self) -> bool:
+        """Whether messages wait, and none of them needs something that another holder would lack."""
+        return False
+
+    @property
+    def is_handing_over(self) -> bool:
+        """Whether `hand_over` was called."""
+        return False
+
+    @property
+    def next_step(self) -> str:
+        """What happens next to the message that has failed, for an operator; "" if none has."""
+        return ""
+
+    def hand_over(self, put: Callable[[Iterable[WaitingMessage]], None]) -> None:
+        """Begin no further call, and accept every new message. `stop` then passes them to *put*, as do later ones."""
+
     async def catch_up(self) -> None:
         """Retry without the backoff, and wait until a call fails or none is due. A call may still be running."""
 
@@ -54,7 +80,7 @@ class BufferedMessages:
         """Retry at once, and probe past a failed message, because the hold is being released."""
 
     def stop(self) -> None:
-        """Count them as lost, and cancel the running callback. Idempotent."""
+        """Count them as lost or hand them over, and cancel the running callback. Idempotent."""
 
     async def join(self) -> None:
         """Call `stop`, and wait until that callback has ended. A cancellation is raised afterwards."""

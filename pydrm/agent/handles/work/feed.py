@@ -118,6 +118,9 @@ class Feed:
         """Leave the wait for *jobs* to `join` if they run a callback whose message is dropped. Return whether so."""
         return False
 
+    def read_on(self) -> None:
+        """Let a handler that waits for a buffered message read on, so that a handover gets its later ones too."""
+
     async def wait_for_pause(self, deadline: float) -> None:
         """Wait until the handler seems to have nothing left to read. After *deadline*, `close` logs a loss instead."""
 
