@@ -4,6 +4,7 @@ import { count, counted } from "./format.js";
 
 const LEFT_MAX = 5;
 const DRAIN_POLL_MS = 1_000;
+const PLAN_TIMEOUT_MS = 3_000;
 // The backlog of these kinds is in the event store or at the server, and that of the others in the holder's memory.
 const KEEP_THEIR_BACKLOG = ["webhook", "redis_stream"];
 
@@ -38,10 +39,11 @@ export const retry = ({ id }) => confirm({
   run: () => ask("v1/resources/reconnect", { body: { id } }),
 });
 
-export const release = ({ id, holder, token }) => confirm({
+export const release = ({ id, kind, holder, token }, figures) => confirm({
   title: `Force-release ${id} from ${holder}?`,
   text: `Another node opens it immediately. If ${holder} still has it open, the third party sees two connections. ` +
     `Use this only if the holder does not close it.`,
+  warning: KEEP_THEIR_BACKLOG.includes(kind) ? "" : describeForcedDrop(figures),
   verb: "Force release",
   reason: "required",
   run: (reason) => ask("v1/resources/release", { body: { id, reason, token } }),
@@ -54,9 +56,10 @@ export const cordon = ({ node }) => confirm({
   run: () => ask("v1/nodes/cordon", { body: { name: node } }),
 });
 
-export const drain = ({ node }) => confirm({
+export const drain = async ({ node }) => confirm({
   title: `Drain ${node}?`,
   text: "The node hands over all its resources and gets no new ones until it is uncordoned. It keeps running.",
+  warning: await describeLosses(node),
   verb: "Drain",
   run: (_, report) => followDrain(node, report),
   remark: (left) => describeLeft(node, left),
@@ -95,6 +98,32 @@ function describeDrop({ messages, backlog }) {
   const queued = hasHolderAnswered ? `the ${counted(backlog, "queued message")}` : "any queued messages";
   return `Its callback only gets a few seconds for ${queued}. ` +
     "Those that remain are lost, unless the feed resumes from a checkpoint.";
+}
+
+/** Like `describeDrop`, for a forced release. */
+function describeForcedDrop({ messages, backlog }) {
+  const hasHolderAnswered = messages != null;
+  if (hasHolderAnswered && !backlog) return "";
+  const queued = hasHolderAnswered ? `the ${counted(backlog, "queued message")}` : "any queued messages";
+  return `Nothing is handed over, so it loses ${queued}, unless the feed resumes from a checkpoint.`;
+}
+
+/** Say which feeds of `node` would lose their waiting messages in a move, or return "" if none would. */
+async function describeLosses(node) {
+  const options = { signal: AbortSignal.timeout(PLAN_TIMEOUT_MS) };
+  const plan = await askJson(`v1/plan?without=${encodeURIComponent(node)}`, options).catch(() => null);
+  if (!plan) return "The node did not say whether any feed would lose waiting messages.";
+  const { losing = [] } = plan;
+  if (!losing.length) return "";
+  const named = losing.slice(0, LEFT_MAX);
+  const query = named.map((id) => `id=${encodeURIComponent(id)}`).join("&");
+  const { resources } = await askJson(`v1/activity?${query}`, options).catch(() => ({ resources: [] }));
+  const feeds = named.map((id) => {
+    const backlog = resources.find((row) => row.id === id)?.backlog;
+    return backlog ? `${id} (${counted(backlog, "message")})` : id;
+  });
+  if (losing.length > LEFT_MAX) feeds.push(`and ${count(losing.length - LEFT_MAX)} more`);
+  return `Messages that wait for a failing callback cannot be handed over, and are lost: ${feeds.join(", ")}.`;
 }
 
 /** Drain a node, and `report` what is left while the dialog is open. Return the resources that cannot leave. */

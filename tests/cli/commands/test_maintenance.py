@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from pydrm import Resource
 from pydrm.cli.exits import Exit
 from pydrm.cli.main import main
 from pydrm.client.client import Client
@@ -86,3 +87,23 @@ def test_a_resource_is_moved_to_a_named_node(capsys: pytest.CaptureFixture[str])
 
     assert manager.moved == [("r1", "b")]
     assert capsys.readouterr().out == "moving r1 to b\n"
+
+
+@pytest.mark.parametrize(
+    ("command", "text"),
+    [
+        (["plan", "--without", "b"], "btc cannot hand over 320 waiting messages, which a move loses\n"),
+        (["drain", "b"], "warning: btc cannot hand over 320 waiting messages, which a move loses\n"),
+        (["release", "btc", "--reason", "stuck"], "hands nothing over, so it loses 320 waiting messages\n"),
+        (["why", "btc"], "next step:    the oldest message is retried in 4 s\n"),
+    ],
+    ids=["plan", "drain", "release", "why"],
+)
+def test_command_says_what_becomes_of_waiting_messages(capsys: pytest.CaptureFixture[str], command, text):
+    manager = FakeManager()
+    manager.kept, manager.backlogs, manager.losing = {"btc": Resource("btc", kind="websocket")}, {"btc": 320}, ["btc"]
+
+    with served(manager) as url:
+        main([*command, "--admin", url])
+
+    assert text in "".join(capsys.readouterr())

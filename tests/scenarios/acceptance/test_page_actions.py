@@ -85,6 +85,22 @@ def test_pause_says_how_many_queued_messages_it_may_drop(node, page, kind, backl
     assert [text.partition(".")[0] for text in page.locator("#confirmation .warning").all_inner_texts()] == warning
 
 
+def test_page_says_what_becomes_of_waiting_messages(node, page):
+    manager, url = node
+    manager.kept, manager.backlogs, manager.losing = {"btc": Resource("btc", kind="websocket")}, {"btc": 320}, ["btc"]
+    warning = page.locator("#confirmation .warning")
+
+    page.goto(url)
+    page.get_by_role("button", name="Drain").first.click()
+    assert warning.inner_text().endswith("cannot be handed over, and are lost: btc (320 messages).")
+    page.get_by_role("button", name="Cancel").click()
+
+    page.goto(f"{url}/#resource=btc")
+    page.get_by_text("the oldest message is retried in 4 s").wait_for()
+    page.get_by_role("button", name="Force release").click()
+    assert warning.inner_text().startswith("Nothing is handed over, so it loses the 320 queued messages")
+
+
 def test_details_keep_their_scroll_position_when_the_row_changes(node, page):
     page.set_viewport_size({"width": 390, "height": 660})
     node[0].given = [("btc", "a")] * 20
