@@ -17,6 +17,7 @@ from pydrm.agent.checkpoints.checkpoints import Checkpoints
 from pydrm.agent.checkpoints.watermark import RisingWatermark
 from pydrm.agent.events.deliveries import DeliveryAccess
 from pydrm.agent.events.store_log import StoreLog
+from pydrm.agent.handles import handover as hold_handover
 from pydrm.agent.handles.close.before_close import BeforeClose
 from pydrm.agent.health.waiting_messages import WaitingMessages
 from pydrm.agent.leader import exits
@@ -26,16 +27,18 @@ from pydrm.agent.lease.fence import Fence
 from pydrm.agent.lease.lease import LeaseRenewer
 from pydrm.agent.lease.slow_link import SlowLink
 from pydrm.agent.lease.watchdog import Watchdog
+from pydrm.agent.message_handover import outbox as message_outbox
 from pydrm.agent.supervisor import Supervisor
 from pydrm.core import machine
 from pydrm.core.command_table import COMMANDS
 from pydrm.core.commands.event_store import Publish
+from pydrm.core.commands.handles import TakeMessages
 from pydrm.core.commands.nodes import Expire, Join, Renew, Resign
 from pydrm.core.commands.resources import MarkDeleted
 from pydrm.core.decide import budgets as decide_budgets
 from pydrm.core.decide import configured as decide_configured
 from pydrm.core.decide import event_store as decide_event_store
-from pydrm.core.decide import handoff, ownership, suspension
+from pydrm.core.decide import handoff, message_handover, ownership, suspension
 from pydrm.core.decide import resources as decide_resources
 from pydrm.core.decide.decision import Decision, rejected
 from pydrm.core.decide.draft import Draft
@@ -854,6 +857,22 @@ def overflows_are_not_logged(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(receiver, "warn_of_overflow", lambda *_: None)
 
 
+def taken_messages_are_not_deleted(patch: pytest.MonkeyPatch) -> None:
+    """Leave the messages that a holder has taken over in the table, where the one after it finds them again."""
+    row = COMMANDS[TakeMessages]
+
+    def decide(state, command):
+        return Decision(row.decider(state, command).response)
+
+    patch.setitem(COMMANDS, TakeMessages, row._replace(decider=decide))
+
+
+def messages_outlive_their_definition(patch: pytest.MonkeyPatch) -> None:
+    """Hand waiting messages over although their resource has a new definition."""
+    for module in (message_handover, message_outbox, hold_handover):
+        patch.setattr(module, "handover_rejection", lambda *_: None)
+
+
 def slow_node_keeps_renewing(patch: pytest.MonkeyPatch) -> None:
     """Renew even if each renewal arrives too late to keep resources open."""
     patch.setattr(SlowLink, "update", lambda *_: None)
@@ -937,6 +956,8 @@ PLANTS: tuple[Plant, ...] = (
     closed_queues_are_not_counted,
     every_connection_is_thought_to_resume,
     overflows_are_not_logged,
+    taken_messages_are_not_deleted,
+    messages_outlive_their_definition,
     backlog_is_sent_at_once,
     snapshot_is_synced_at_once,
 )

@@ -23,6 +23,7 @@ from pydrm.testing.simulation.profiles import PROFILES
 from pydrm.testing.simulation.replicas import SimulatedReplicas
 from pydrm.testing.simulation.stage import PRODUCTION
 from tests.scenarios.simulation.backlogs.run import live_with_backlogs
+from tests.scenarios.simulation.handovers import live_with_handovers
 from tests.scenarios.simulation.plants import PLANTS, Plant, expire_waits_in_a_queue
 from tests.scenarios.simulation.repairs import live_with_outage, live_with_repairs
 from tests.support.waiting import collect_garbage
@@ -93,6 +94,8 @@ SEARCH_PROFILES = {
     "closed_queues_are_not_counted": "messages",
     "every_connection_is_thought_to_resume": "messages",
     "overflows_are_not_logged": "messages",
+    "taken_messages_are_not_deleted": "handovers",
+    "messages_outlive_their_definition": "handovers",
     "backlog_is_sent_at_once": "backlogs",
     "snapshot_is_synced_at_once": "backlogs",
 }
@@ -135,6 +138,8 @@ FOUND_AS = {
     "closed_queues_are_not_counted": "which nobody handled",
     "every_connection_is_thought_to_resume": "which nobody handled",
     "overflows_are_not_logged": "without logging them",
+    "taken_messages_are_not_deleted": "was stored again",
+    "messages_outlive_their_definition": "for another account",
     "sources_are_rebalanced": "keeps moving",
     "removal_discards_checkpoints": "was saved with token",
     "canary_applies_its_configuration": "most nodes have it",
@@ -161,7 +166,12 @@ FOUND_AS = {
     "snapshot_is_synced_at_once": "lost its lease",
 }
 # The runs that are no profiles, because they are of no use for testing a handler.
-OTHER_RUNS = {"backlogs": live_with_backlogs, "repairs": live_with_repairs, "outage": live_with_outage}
+OTHER_RUNS = {
+    "backlogs": live_with_backlogs,
+    "repairs": live_with_repairs,
+    "outage": live_with_outage,
+    "handovers": live_with_handovers,
+}
 SEARCH_SEEDS = 120
 IN_TOX = {"everything", "growth", "sources", "webhooks"}  # `tox -e simulation` has these
 
@@ -213,6 +223,14 @@ def test_postponed_moves_keep_invariants(profile: str, seed: int, monkeypatch: p
 @pytest.mark.parametrize("name", ["repairs", "outage"])
 def test_invariants_hold_when_commands_come_at_a_bad_moment(name: str, seed: int):
     assert OTHER_RUNS[name](seed).violations == []
+
+
+@pytest.mark.parametrize("seed", range(FIRST, LAST + 2))
+def test_handed_over_messages_are_stored_in_order_and_once(seed: int):
+    run = live_with_handovers(seed)
+
+    assert run.violations == []
+    assert not run.why_untested or seed > 1  # with other seeds, crashes may lose every message
 
 
 def test_long_simulation_runs_every_profile_with_faults():
