@@ -61,9 +61,17 @@ class Inheritance:
         context.inbox.cleans_up()
         pieces = self._calls(context, chunks)
         first = next(filter(None, pieces), None)
-        if first is not None:
-            buffer = RetryBuffer(first[0].call, self._random, self._batch_for(first[0].call))
-            buffer.inherit(first, pieces)
+        if first is None:
+            return
+        # A hook waits for the running call, so one that is slow or hangs would keep the feed disconnected.
+        if self._has_connect_hook(context):
+            context.inbox.pause_until_hook()
+        buffer = RetryBuffer(first[0].call, self._random, self._batch_for(first[0].call))
+        buffer.inherit(first, pieces)
+
+    def _has_connect_hook(self, context: HoldContext) -> bool:
+        kind = self._kinds.here(context.resource.kind, context.node)
+        return isinstance(kind, BuiltInKind) and bool(context.resource.get("on_connect"))
 
     def _calls(self, context: HoldContext, chunks: Sequence[PackedMessages]) -> Iterator[list[InheritedCall]]:
         """Yield the calls a few at a time, because all of them may take a second."""

@@ -106,6 +106,10 @@ class MovingFeed(Feed):
             await asyncio.sleep(0.5)
             self.clients[connect.hold.node] = self
 
+        @drm.on_connect("snapshot")
+        async def store_snapshot(connect):
+            self.stored.append("snapshot")
+
         @drm.handler("sdk", on_unfenced="token")
         async def sdk(hold):
             deliver = hold.deliverer(hold.resource["on_message"])

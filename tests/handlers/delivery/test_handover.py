@@ -7,11 +7,12 @@ from random import Random
 
 import pytest
 
-from pydrm import Unavailable
+from pydrm import Temporary, Unavailable
 from pydrm.agent.handles.handover import HANDOVER_S
 from pydrm.core.commands.handles import HandOverMessages, TakeMessages
 from pydrm.core.decide import message_handover
 from pydrm.engine import Engine
+from pydrm.handlers.http.connect_hook import ConnectHooks
 from tests.handlers.delivery.moving_feed import MovingFeed
 from tests.scenarios.built_in_kinds.cluster import with_cluster
 
@@ -129,6 +130,82 @@ async def test_client_that_is_not_open_yet_costs_no_message(cluster, fields):
     await feed.recover()
 
     assert feed.stored == [*range(20)]
+
+
+async def stop_with_a_backlog(feed, count, work):
+    """Stop the holder while *count* messages wait. On the next holder, the callback awaits *work*."""
+    await feed.fail(range(count))
+    feed.work = lambda message: feed.write(None) if message.hold.node == "a" else work(message)
+    await feed.drm.stop()
+
+
+@pytest.mark.parametrize("kind", ["websocket", "http_stream"])
+@with_cluster
+async def test_hook_does_not_wait_for_inherited_messages_and_runs_again_after_them(cluster, kind):
+    async def store_slowly(message):
+        await asyncio.sleep(0.05)
+        feed.stored.append(message.data)
+
+    feed = await MovingFeed(cluster, kind).start(on_connect="snapshot")
+    feed.stored.clear()
+
+    await stop_with_a_backlog(feed, 200, store_slowly)
+    await asyncio.sleep(HANDOVER_S)
+    assert len(feed.connections) == 2
+    for number in range(200, 240):
+        await feed.send([number])
+        await asyncio.sleep(0.1)
+    await asyncio.sleep(60)
+
+    assert (feed.stored, feed.dropped) == (["snapshot", *range(240), "snapshot"], 0)
+    assert len(feed.connections) == 3
+
+
+@with_cluster
+async def test_inherited_message_that_hangs_does_not_delay_the_hook(cluster):
+    feed = await MovingFeed(cluster).start(on_connect="snapshot")
+
+    await stop_with_a_backlog(feed, 5, lambda message: asyncio.sleep(100))
+    await asyncio.sleep(HANDOVER_S)
+
+    assert len(feed.connections) == 2
+
+
+@with_cluster
+async def test_inherited_messages_are_called_although_the_run_fails_before_its_hook(cluster, monkeypatch):
+    def refuse(hooks, context, name):
+        raise Temporary("not now")
+
+    async def store(message):
+        feed.stored.append(message.data)
+
+    feed = await MovingFeed(cluster).start(on_connect="open")
+    monkeypatch.setattr(ConnectHooks, "enclosing", refuse)
+
+    await stop_with_a_backlog(feed, 5, store)
+    await asyncio.sleep(3)
+
+    assert (feed.stored, len(feed.connections)) == ([*range(5)], 1)
+
+
+@with_cluster
+async def test_retry_that_is_working_is_not_interrupted_and_repeated(cluster):
+    async def act_think_and_answer(message):
+        await feed.write(message.data)
+        await asyncio.sleep(3)
+        await message.reply(message.data)
+
+    feed = await MovingFeed(cluster).start()
+    feed.work = act_think_and_answer
+    await feed.fail(range(2))
+    feed.error = None
+    while not feed.stored:
+        await asyncio.sleep(0.05)
+
+    await feed.deploy()
+    await feed.recover()
+
+    assert (feed.stored, feed.replies, feed.dropped) == ([0, 1], [0], 0)
 
 
 @with_cluster

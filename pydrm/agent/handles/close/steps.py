@@ -46,6 +46,8 @@ HOOK_SHOWN_S = 0.5
 # A handover collects messages until none has come for the first time, and at most for the second.
 _QUIET_S = 0.01
 _COLLECT_S = 0.25
+# The end of step 2 that a running retry leaves to the commit.
+_COMMIT_S = 1.0
 
 
 @attrs.frozen
@@ -142,8 +144,8 @@ async def _collect(context: HoldContext, deadlines: Deadlines) -> float:
     calls, buffer, clock = context.calls, context.inbox.buffer, context.clock
     began_at = clock.now()
     if buffer.is_repeating and calls.is_running:
-        # It may hang on the service that is down, and the next holder repeats it.
-        ends_at = calls.callback_began_at + deadlines.callback_s
+        # It may be working, and would then act twice. But if it hangs, the commit must still fit into this step.
+        ends_at = max(calls.callback_began_at + deadlines.callback_s, deadlines.backlog_at - _COMMIT_S)
     else:
         ends_at = max(deadlines.backlog_at, began_at + deadlines.callback_s)
     has_returned = await calls.until(lambda: not buffer.is_busy, ends_at - began_at)

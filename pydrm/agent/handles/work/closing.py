@@ -112,6 +112,7 @@ class Closing(msgspec.Struct, gc=False):
 
     def release_begins(self) -> None:
         self.is_released = True
+        self._inbox.expect_no_hook()
         self._inbox.buffer.hurry()
 
     @contextmanager
