@@ -32,12 +32,19 @@ that calls the application on a kind's behalf: `handlers/delivery`, `handlers/bl
     closing       May new work start?                   has_begun, finishing, deferring_sends, wait_for_senders
     (itself)      Was a message lost?                   note_loss
 
-So the least that a kind does is this:
+So a kind with a connection does this:
 
     async def run(self, context: HoldContext) -> None:
+        await context.budget.may_request()
         connection = await connect_to(context, ...)  # `handlers/net` guards the socket, and reports the attempt
+        receiver = ...  # a subclass of `Receiver` in `handlers/delivery`, which passes the messages to the callback
+        context.attempts.succeeded()
+        context.connection.opened(receiver)
         context.status.ready()
-        ...  # until it is cancelled, pass the messages to a `ConnectionFeed` of `handlers/delivery`
+        try:
+            ...  # receive until the connection ends, and then call `context.attempts.connection_lost()`
+        finally:
+            context.connection.closed()
 
 It raises a `HandlerError` when its connection ends, which `FailedAttempt` may describe, and the agent runs it again.
 It calls the application only through `handlers/delivery` and `run_app`, which check the lease and make a close wait.
