@@ -13,14 +13,15 @@ resources are missing from one list, which may be wrong. After a deletion, they 
     Rule 3.  A successor *inherits* the rest, once no other source may claim it. What it doesn't list is then missing
              from its own list, so its mass-deletion guard applies.
     Rule 4.  A successor names its *predecessors* in its checkpoint before it takes anything. So they stay open until it
-             has inherited, on whichever node.
-    Rule 5.  A source that would be a successor, but has no current list, keeps the deleted source open too. So does one
-             whose list is empty, unless a function's guard would let the removals pass.
+             has inherited, on whichever node. It keeps their names afterwards, for a rollback.
+    Rule 5.  A source that would be a successor, but has no current list, keeps the deleted source open too, and
+             delays its inheritance. So does one whose list is empty, unless a function's guard would let the removals
+             pass.
 
 An argument *now* is the wall time, in seconds since the epoch.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from hashlib import blake2b
 
 from pydrm.core.codec import decode_checkpoint
@@ -87,63 +88,105 @@ def _lists_foreign_ids(state: State, source: str) -> bool:
 # --- successors (rules 2 to 5)
 
 
-def predecessors_in(checkpoint: object) -> list[str]:
-    """Return the digests of the predecessors in a source's decoded checkpoint, which an operator may have set."""
+def predecessors_in(checkpoint: object) -> dict[str, bool]:
+    """
+    Return the predecessors in a source's decoded checkpoint, which an operator may have set.
+
+    The keys are digests of their ids. A value says whether the source has yet to inherit from that one.
+    """
     saved = checkpoint.get(PREDECESSORS) if isinstance(checkpoint, dict) else None
-    return [one for one in saved if isinstance(one, str)] if isinstance(saved, list) else []
+    return {digest: value is True for digest, value in saved.items()} if isinstance(saved, dict) else {}
 
 
-def with_predecessors(state: State, source: str, known: Sequence[str], taken: Iterable[str], now: float) -> list[str]:
-    """Return the digests *known*, and those of the sources that *source* succeeds by taking over *taken* (rule 2)."""
+def with_predecessors(
+    state: State, source: str, known: Mapping[str, bool], taken: Iterable[str], now: float
+) -> dict[str, bool]:
+    """Return *known*, and the sources that *source* succeeds by taking over *taken* (rule 2)."""
     owners = dict.fromkeys(kept.source for id in taken if (kept := kept_definition(state, id)))
-    replaced = [_digest(one) for one in owners if is_deleted(state, one) and _may_succeed(state, source, one, now)]
-    return [*dict.fromkeys([*known, *replaced])][-PREDECESSORS_MAX:]
+    replaced = {
+        _digest(one): True for one in owners if is_deleted(state, one) and _may_succeed(state, source, one, now)
+    }
+    return dict([*{**known, **replaced}.items()][-PREDECESSORS_MAX:])
 
 
-def inheritance(state: State, predecessors: Sequence[str]) -> list[str]:
-    """Return the running resources of those *predecessors* that are deleted (rule 3)."""
-    owners = list(state.ownership.by_source) if predecessors else []
-    deleted = [one for one in owners if is_deleted(state, one) and _digest(one) in predecessors]
-    return [id for one in deleted for id in _running(state, one)]
+def with_settled(state: State, known: Mapping[str, bool]) -> dict[str, bool]:
+    """Return *known*, with nothing left to inherit from those that have no running resources, or have returned."""
+    unsettled = {_digest(one) for one in inheritance(state, known)}
+    return {digest: digest in unsettled for digest in known}
 
 
-def heir(state: State, deleted: str, sources: Iterable[str], now: float) -> str:
-    """Return the first of *sources* for which the resources of *deleted* stay open (rules 4 and 5), or ""."""
-    running = _running(state, deleted)
-    if not running:
+def inheritance(state: State, predecessors: Mapping[str, bool]) -> dict[str, list[str]]:
+    """Return the running resources of each deleted predecessor that has yet to be inherited (rule 3)."""
+    owners = list(state.ownership.by_source) if any(predecessors.values()) else []
+    deleted = [one for one in owners if is_deleted(state, one) and predecessors.get(_digest(one))]
+    return {one: running for one in deleted if (running := _running(state, one))}
+
+
+def heir(state: State, deleted: str, sources: Sequence[str], now: float) -> str:
+    """Return one of *sources* for which the resources of *deleted* stay open (rules 4 and 5), or ""."""
+    if not _running(state, deleted):
         return ""
+    for source in sources:
+        if _will_fetch(state, source) and _predecessors_of(state, source).get(_digest(deleted)):
+            return source
+    return doubtful_successor(state, deleted, sources, now)
+
+
+def doubtful_successor(state: State, deleted: str, sources: Iterable[str], now: float) -> str:
+    """Return the first of *sources* that may have replaced *deleted*, although it has taken nothing (rule 5), or ""."""
+    is_guarded = len(_running(state, deleted)) > FEW_REMOVALS
     for source in sources:
         if not _will_fetch(state, source):
             continue
-        if _has_replaced(state, source, deleted):
-            return source
-        may_be_wrongly_empty = not state.ownership.count(source) and len(running) > FEW_REMOVALS
+        may_be_wrongly_empty = is_guarded and not state.ownership.count(source)
         has_doubtful_list = may_be_wrongly_empty or not _has_current_list(state, source)
         if has_doubtful_list and _may_succeed(state, source, deleted, now):
             return source
     return ""
 
 
+def standing(state: State, source: str) -> tuple[bool, ...]:
+    """Return a value that changes when *source* may have stopped being a claimant or a doubtful successor."""
+    has_resources = bool(state.ownership.count(source))
+    return (
+        _will_fetch(state, source),
+        _has_current_list(state, source),
+        _lists_foreign_ids(state, source),
+        has_resources,
+    )
+
+
 def _may_succeed(state: State, source: str, deleted: str, now: float) -> bool:
-    return _has_replaced(state, deleted, source) or _is_new(state, source, deleted, now)
+    has_returned = _digest(source) in _predecessors_of(state, deleted)
+    return has_returned or _is_new(state, source, deleted, now)
 
 
-def _has_replaced(state: State, source: str, former: str) -> bool:
+def _predecessors_of(state: State, source: str) -> dict[str, bool]:
     saved = state.checkpoints.get((source, 0))
-    return saved is not None and _digest(former) in predecessors_in(decode_checkpoint(saved.value))
+    return {} if saved is None else predecessors_in(decode_checkpoint(saved.value))
 
 
 def _is_new(state: State, source: str, deleted: str, now: float) -> bool:
-    """Return whether *source* was added within `NEW_S`, at a time when *deleted* already had resources."""
-    record, oldest = state.records.get(source), _oldest_revision(state, deleted)
-    if record is None or oldest is None or record.revision < oldest:
+    """Return whether *source* was added within `NEW_S`, and by a later deploy than *deleted*."""
+    record, former = state.records.get(source), state.records.get(deleted)
+    if record is None or former is None:
         return False
+
     # An edit gives an old source a new revision too, but its resources keep theirs.
     oldest_own = _oldest_revision(state, source)
-    was_edited = oldest_own is not None and oldest_own < record.revision
-    # The cluster's own clock readings are missing after a restart of all nodes.
-    added_at = allocated_after_ms(state, record.revision, round(now * 1000)) / 1000
-    return not was_edited and now - added_at < NEW_S
+    if oldest_own is not None and oldest_own < record.revision:
+        return False
+
+    # `Ages` would need the cluster's clock readings, which are missing after a restart of all nodes.
+    now_ms = round(now * 1000)
+    added_ms = allocated_after_ms(state, record.revision, now_ms)
+    if now_ms - added_ms >= NEW_S * 1000:
+        return False
+
+    # Either sign may be missing, because the deploy may have edited the deleted source, or all of its resources.
+    oldest = _oldest_revision(state, deleted)
+    is_after_its_resources = oldest is not None and oldest < record.revision
+    return is_after_its_resources or allocated_after_ms(state, former.revision, now_ms) < added_ms
 
 
 def _oldest_revision(state: State, source: str) -> int | None:

@@ -128,6 +128,38 @@ async def test_guard_applies_to_a_split(cluster, tmp_path, listed, left_open):
     assert len(app.open) == left_open
 
 
+@with_cluster
+async def test_half_of_a_split_does_not_inherit_while_the_other_half_is_empty(cluster, tmp_path):
+    app = await App(cluster, tmp_path).serve()
+    rows, second = customers(app, 30), []
+    await app.deploy({"accounts": rows})
+
+    drm = await app.deploy({"first": rows[:18], "second": second})
+    await asyncio.sleep(CLAIM_S + LATER_S)
+    assert app.open == ids(rows)
+    second += rows[18:29]
+    await drm.refresh("second")
+    await asyncio.sleep(5)
+
+    assert app.open == ids(rows[:29])
+
+
+@with_cluster
+async def test_guard_applies_although_every_row_has_changed_during_the_deploy(cluster, tmp_path):
+    app = await App(cluster, tmp_path).serve()
+    rows = customers(app)
+    await app.deploy({"accounts": rows})
+    await asyncio.sleep(LATER_S)
+    drm = await app.deploy({"accounts": rows, "customers": rows[:3]})
+    rows[:] = customers(app, key="rotated")
+    await drm.refresh("accounts")
+
+    await app.deploy({"customers": rows[:3]})
+    await asyncio.sleep(LATER_S)
+
+    assert app.open == ids(rows)
+
+
 @pytest.mark.parametrize(("listed", "left_open"), [(3, 20), (18, 18)])
 @with_cluster
 async def test_class_without_a_new_list_inherits_under_its_guard(cluster, tmp_path, listed, left_open):
@@ -199,6 +231,20 @@ async def test_deleted_source_closes_although_an_existing_one_takes_a_row(
     await asyncio.sleep(LATER_S)
 
     assert (app.open, drm.resource("paid")["state"]) == (ids(own) | {"c0"}, "open")
+
+
+@with_cluster
+async def test_source_with_a_former_name_closes_when_it_is_deleted(cluster, tmp_path):
+    app = await App(cluster, tmp_path).serve()
+    own = [app.feed("own")]
+    await app.deploy({"accounts": own})
+    await app.deploy({"customers": own})
+    await app.deploy({"customers": own, "accounts": customers(app)})
+
+    await app.deploy({"customers": own})
+    await asyncio.sleep(LATER_S)
+
+    assert app.open == {"own"}
 
 
 @with_cluster
