@@ -107,3 +107,14 @@ def test_command_says_what_becomes_of_waiting_messages(capsys: pytest.CaptureFix
         main([*command, "--admin", url])
 
     assert text in "".join(capsys.readouterr())
+
+
+def test_release_warns_of_the_loss_before_it_asks_the_cluster(capsys: pytest.CaptureFixture[str]):
+    manager = FakeManager()
+    manager.kept, manager.backlogs, manager.losing = {"btc": Resource("btc", kind="websocket")}, {"btc": 320}, ["btc"]
+
+    with served(manager) as url:
+        main(["release", "btc", "--reason", "stuck", "--token", "9", "--admin", url])
+
+    errors = capsys.readouterr().err
+    assert errors.index("loses 320 waiting messages") < errors.index("was not released")
