@@ -23,6 +23,7 @@ from pydrm.handlers.delivery.callbacks import Callbacks, Retried
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.invocation import Invocation
 from pydrm.handlers.delivery.retry_buffer import InheritedCall, RetryBuffer
+from pydrm.handlers.fields.table import has_field
 from pydrm.system.clock import Random
 from pydrm.system.log import event, get_logger
 
@@ -70,8 +71,10 @@ class Inheritance:
         buffer.inherit(first, pieces)
 
     def _has_connect_hook(self, context: HoldContext) -> bool:
-        kind = self._kinds.here(context.resource.kind, context.node)
-        return isinstance(kind, BuiltInKind) and bool(context.resource.get("on_connect"))
+        resource = context.resource
+        # Other kinds ignore the field, or have it for the app's own data.
+        is_built_in = isinstance(self._kinds.here(resource.kind, context.node), BuiltInKind)
+        return is_built_in and has_field(resource.kind, "on_connect") and bool(resource.get("on_connect"))
 
     def _calls(self, context: HoldContext, chunks: Sequence[PackedMessages]) -> Iterator[list[InheritedCall]]:
         """Yield the calls a few at a time, because all of them may take a second."""

@@ -162,6 +162,17 @@ async def test_hook_does_not_wait_for_inherited_messages_and_runs_again_after_th
 
 
 @with_cluster
+async def test_inherited_messages_do_not_wait_for_a_hook_that_their_kind_ignores(cluster):
+    feed = await MovingFeed(cluster, "redis_pubsub").start(on_connect="open")
+    await feed.fail(range(3))
+
+    await feed.deploy()
+    await feed.recover([3])
+
+    assert feed.stored == [0, 1, 2, 3]
+
+
+@with_cluster
 async def test_inherited_message_that_hangs_does_not_delay_the_hook(cluster):
     feed = await MovingFeed(cluster).start(on_connect="snapshot")
 
@@ -312,47 +323,6 @@ async def test_feed_that_has_recovered_does_not_repeat_its_interrupted_call(clus
     await feed.recover()
 
     assert (feed.stored, feed.dropped) == ([*range(5)], 2)
-
-
-@pytest.mark.parametrize(
-    ("callback", "error", "answered"),
-    [("default", RuntimeError, [1, 2, 3, 4, 5]), ("default", ConnectionRefusedError, []), ("retry", RuntimeError, [])],
-)
-@with_cluster
-async def test_bad_message_is_passed_before_a_handover(cluster, proposals, callback, error, answered):
-    async def answer(message):
-        await asyncio.sleep(0.01)
-        if message.data == 0:
-            raise error
-        await message.reply(message.data)
-
-    feed = await MovingFeed(cluster).start(on_message=callback)
-    feed.work = answer
-    await feed.send(range(6))
-    await asyncio.sleep(5)
-
-    await feed.drm.stop()
-
-    assert (feed.replies, feed.dropped) == (answered, 0)
-    assert bool(proposals.seen) is not bool(answered)
-
-
-@pytest.mark.parametrize("call_s", [0, 1, 100])
-@with_cluster
-async def test_probes_before_a_handover_lose_nothing_in_an_outage_with_an_unknown_error(cluster, call_s):
-    async def fail(message):
-        await asyncio.sleep(call_s)
-        raise TimeoutError
-
-    feed = await MovingFeed(cluster).start()
-    await feed.fail(range(30), TimeoutError)
-    work, feed.work = feed.work, fail
-
-    await feed.deploy()
-    feed.work, feed.error = work, None
-    await feed.deploy()
-
-    assert (feed.stored, feed.dropped) == ([*range(30)], 0)
 
 
 @with_cluster

@@ -12,8 +12,8 @@ What a planned close waits for before it cancels the handler, and until when. A 
 A step that has nothing to wait for takes no time. So the last three count from their own start, or an idle resource
 whose handler hangs would keep its successor waiting for all of `drain_timeout`.
 
-If the waiting messages go to the next holder, only `probe_before_handover` calls any. Step 2 then waits for the running
-callback in place of step 5, collects what the feed has read, and commits that. `handover` has the rest.
+If the waiting messages go to the next holder, none is called. Step 2 then waits for the running callback in place of
+step 5, collects what the feed has read, and commits that. `handover` has the rest.
 """
 
 import asyncio
@@ -100,18 +100,6 @@ class Deadlines:
         if ending is Ending.OVERLAP:
             ends_at = max(ends_at, self.backlog_at)
         return min(ends_at, self.work_at)
-
-
-async def probe_before_handover(context: HoldContext, deadlines: Deadlines) -> None:
-    """
-    If one bad message may hold up the others, wait for the round that the release has brought forward.
-
-    Then they can still reply, and the next holder doesn't stall again. In an outage they all fail, and stay.
-    """
-    buffer = context.inbox.buffer
-    if buffer.may_have_bad_message:
-        last_call_at = deadlines.backlog_at - _COMMIT_S - deadlines.callback_s
-        await context.calls.until(lambda: not buffer.is_busy, last_call_at - context.clock.now())
 
 
 async def finish_work(

@@ -45,11 +45,6 @@ class BufferedMessages:
         return False
 
     @property
-    def may_have_bad_message(self) -> bool:
-        """Whether later messages may pass the oldest, and its error doesn't report an outage."""
-        return False
-
-    @property
     def is_repeating(self) -> bool:
         """Whether the oldest message has failed here or on an earlier holder, so that its call is not the first."""
         return False
