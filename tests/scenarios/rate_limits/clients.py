@@ -181,7 +181,7 @@ class Agents(AgentCluster):
             await self._provider.hold(hold.resource.id)
             context_of(hold).attempts.connection_lost()
             failure = FailedAttempt("the connection was lost")
-        raise error_for(failure, hold, self._random, has_hook=False)
+        raise error_for(failure, context_of(hold), self._random, has_hook=False)
 
 
 def _is_moving(state):
