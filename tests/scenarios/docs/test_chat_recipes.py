@@ -40,7 +40,9 @@ def test_move_during_a_database_outage_loses_nothing(client):
         bots.database_is_down = False
 
         await bots.verify()
-        assert bots.stored == [f"ann {number}" for number in range(1, 13)]
+        # Slack repeats the events that were handed over, because their acknowledgement needs the former socket.
+        repeats = range(2, 12) if client == "slack_recipe" else []
+        assert bots.stored == [f"ann {number}" for number in (*range(1, 12), *repeats, 12)]
 
     run_connected(scenario, client, on_two_nodes=True)
 
